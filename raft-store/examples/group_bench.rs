@@ -20,8 +20,8 @@ use ledgermq_peers::TcpConnect;
 use ledgermq_raft_store::io::RealDisk;
 use ledgermq_raft_store::store::{StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{
-    AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Member, PeerServer, Retention,
-    SnapshotReader, StateMachine, Timings,
+    AnyAnswer, AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Member, PeerServer,
+    Retention, SnapshotReader, StateMachine, Timings,
 };
 use tokio::runtime::Runtime;
 
@@ -33,9 +33,9 @@ impl StateMachine for Counter {
         None
     }
 
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError> {
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
         self.0.fetch_add(entries.len() as u64, Ordering::Relaxed);
-        answers.extend(entries.iter().map(|_| Bytes::new()));
+        answers.extend(entries.iter().map(|_| AnyAnswer::new(())));
         Ok(())
     }
 
@@ -125,7 +125,7 @@ async fn drive(
                 let mut latencies = Vec::new();
                 while Instant::now() < until {
                     let began = Instant::now();
-                    leader.propose(command.clone()).await?;
+                    leader.propose::<()>(command.clone()).await?;
                     latencies.push(began.elapsed());
                 }
                 Ok::<_, ledgermq_raft_store::ProposeError>(latencies)

@@ -141,10 +141,10 @@ impl Group {
     }
 
     /// Appends `command` to the log and answers what the state machine answered, once the entry is
-    /// on disk on a majority and applied here.
+    /// on disk on a majority and applied here. `A` is the type that the machine answers with.
     ///
     /// A future that is dropped while it waits may have appended the command all the same.
-    pub async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
+    pub async fn propose<A: 'static>(&self, command: Bytes) -> Result<A, ProposeError> {
         let bytes = command.len();
         // Refused here: a log that cannot take what openraft appends to it stops the replica.
         let bytes_max = self.inner.store.command_bytes_max();
@@ -152,7 +152,8 @@ impl Group {
             return Err(ProposeError::TooLarge { bytes, bytes_max });
         }
         let _waiting = Waiting::enter(&self.inner, bytes)?;
-        self.inner.proposals.add(command).await.unwrap_or(Err(ProposeError::OutcomeUnknown))
+        let answer = self.inner.proposals.add(command).await.unwrap_or(Err(ProposeError::OutcomeUnknown))?;
+        Ok(answer.into_value())
     }
 
     /// The directory held neither an entry nor a vote when this process opened it: the group is new, or

@@ -27,5 +27,5 @@ mod writer;
 pub use group::{
     Environment, Group, GroupConfig, GroupStatus, Leadership, Member, ProposeError, Retention, Timings,
 };
-pub use machine::{AppliedEntry, ApplyError, EntryId, RecoveredLog, SnapshotReader, StateMachine};
+pub use machine::{AnyAnswer, AppliedEntry, ApplyError, EntryId, RecoveredLog, SnapshotReader, StateMachine};
 pub use raft::server::PeerServer;

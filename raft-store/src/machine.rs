@@ -8,6 +8,7 @@
 //! - Whatever the machine persists never runs ahead of the flushed log: before it persists state up
 //!   to entry *n* it has seen a flushed watermark ≥ *n* ([`StateMachine::log_flushed`]).
 
+use std::any::Any;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -29,6 +30,22 @@ pub struct AppliedEntry {
     /// Where `payload` starts in the CommitLog; the same on every replica.
     pub payload_at: PhysicalOffset,
     pub payload: Bytes,
+}
+
+/// What a machine answered. Only the machine and its proposers, in the same process, know the type.
+#[derive(Debug)]
+pub struct AnyAnswer(Box<dyn Any + Send + Sync>);
+
+impl AnyAnswer {
+    pub fn new(answer: impl Any + Send + Sync) -> Self {
+        Self(Box::new(answer))
+    }
+
+    /// # Panics
+    /// If the machine answered with another type.
+    pub fn into_value<A: Any>(self) -> A {
+        *self.0.downcast().expect("a proposer knows the type of its machine's answers")
+    }
 }
 
 /// The machine cannot go on; the process ends, Raft is the recovery.
@@ -76,7 +93,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Applies `entries` in order and pushes one answer for each onto `answers`. The answer goes
     /// to the proposer on the leader and is dropped elsewhere. Runs on the apply task: no blocking
     /// I/O here.
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError>;
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError>;
 
     /// Whether much of what was applied waits in memory to be persisted. The replay of the log after a start
     /// pauses meanwhile, so this has to become false without a further entry.

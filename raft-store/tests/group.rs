@@ -103,7 +103,8 @@ fn a_follower_refuses_a_command_and_names_the_leader() {
     // The leader may be elected before a follower has heard of it, and another one at any time after.
     cluster.wait_for("a refusal that names the leader", || {
         let follower = cluster.follower();
-        let refused = cluster.driver.block_on(cluster.group(follower).propose(Bytes::from_static(b"x")));
+        let refused =
+            cluster.driver.block_on(cluster.group(follower).propose::<Bytes>(Bytes::from_static(b"x")));
         match refused {
             Err(ProposeError::NotLeader { leader: Some(named) }) => {
                 (named == cluster.replicas[cluster.leader()].node).then_some(())
@@ -122,7 +123,8 @@ fn a_follower_refuses_a_command_and_names_the_leader() {
 fn a_command_above_the_limit_is_refused_and_one_at_the_limit_is_replicated() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
-    let propose = |bytes| cluster.driver.block_on(cluster.group(leader).propose(Bytes::from(vec![1; bytes])));
+    let propose =
+        |bytes| cluster.driver.block_on(cluster.group(leader).propose::<Bytes>(Bytes::from(vec![1; bytes])));
     // The segments of this test are smaller than the largest command, and none crosses from one to
     // the next: appended, it would end the leader.
     let Err(ProposeError::TooLarge { bytes_max, .. }) = propose(COMMAND_BYTES_MAX) else {
@@ -146,7 +148,9 @@ fn a_leader_whose_disk_stalls_gives_its_place_away_and_follows_when_the_disk_is_
     cluster.replicas[before].disk.set(true);
     // Something to write, or the leader does not know that it cannot.
     let group = cluster.group(before).clone();
-    cluster.driver.spawn(async move { group.propose(Bytes::from_static(b"wakes the writer")).await });
+    cluster
+        .driver
+        .spawn(async move { group.propose::<Bytes>(Bytes::from_static(b"wakes the writer")).await });
     let stalled = Instant::now();
     let after = cluster.wait_for("another leader", || {
         let ready = |at: &usize| *at != before && cluster.group(*at).leadership().borrow().is_leader_ready;
@@ -154,7 +158,7 @@ fn a_leader_whose_disk_stalls_gives_its_place_away_and_follows_when_the_disk_is_
     });
     assert!(stalled.elapsed() < Duration::from_secs(3), "another leads after {:?}", stalled.elapsed());
     for command in numbered(100, 20) {
-        let answer = cluster.driver.block_on(cluster.group(after).propose(command.clone()));
+        let answer = cluster.driver.block_on(cluster.group(after).propose::<Bytes>(command.clone()));
         assert_eq!(answer, Ok(command.clone()));
         acknowledged.push(command);
     }
@@ -342,7 +346,7 @@ fn greedy() -> Retention {
 
 async fn propose_to_any(groups: &[Group], command: &Bytes) -> bool {
     for group in groups {
-        match group.propose(command.clone()).await {
+        match group.propose::<Bytes>(command.clone()).await {
             Ok(_) => return true,
             Err(ProposeError::NotLeader { .. }) => {}
             Err(error) => {

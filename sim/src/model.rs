@@ -97,11 +97,9 @@ impl Model {
     }
 
     /// Takes in the entry at `index`.
-    pub fn apply(&mut self, index: u64, payload: &Bytes, answer: &Bytes) -> Result<(), String> {
+    pub fn apply(&mut self, index: u64, payload: &Bytes, answer: Answer) -> Result<(), String> {
         let (stamp, command) =
             Command::decode(payload).map_err(|error| format!("entry {index} is no command: {error}"))?;
-        let answer = Answer::decode(answer)
-            .map_err(|error| format!("entry {index} has no readable answer: {error}"))?;
         self.log_time = self.log_time.max(stamp);
         self.count(&answer);
         if let Some(result) = self.order.apply(index, self.log_time, &command, &answer) {
@@ -209,11 +207,11 @@ mod tests {
             CreateTopic { name: Book::Orders.topic().to_owned(), settings: TopicSettings::normal(1) };
         let answer = Answer::Topic { id: TopicId(1), created: true };
         let command = Command::CreateTopic(create).encode(UnixMillis(1));
-        model.apply(0, &command, &answer.encode()).unwrap();
+        model.apply(0, &command, answer).unwrap();
         let (name, settings) = (Reader::Billing.group().to_owned(), ConsumerGroupSettings::default());
         let create = Command::CreateConsumerGroup(CreateConsumerGroup { name, settings });
         let answer = Answer::ConsumerGroup { id: ConsumerGroupId(1), created: true };
-        model.apply(0, &create.encode(UnixMillis(1)), &answer.encode()).unwrap();
+        model.apply(0, &create.encode(UnixMillis(1)), answer).unwrap();
         model
     }
 
@@ -230,7 +228,7 @@ mod tests {
         let stored =
             StoredAt { queue: QueueId(0), offset: QueueOffset(offset), stored_at: UnixMillis(1), repeated };
         let command = encode_append(UnixMillis(1_000), TopicId(1), &[message]);
-        model.apply(index, &command, &Answer::Stored(vec![stored]).encode())
+        model.apply(index, &command, Answer::Stored(vec![stored]))
     }
 
     fn lease(model: &mut Model, index: u64, now: u64, attempt: u32, until: u64) -> Result<(), String> {
@@ -250,7 +248,7 @@ mod tests {
             epoch: DeliveryEpoch(index),
             until: UnixMillis(until),
         };
-        model.apply(index, &command.encode(UnixMillis(now)), &Answer::Leased(vec![granted]).encode())
+        model.apply(index, &command.encode(UnixMillis(now)), Answer::Leased(vec![granted]))
     }
 
     #[test]
@@ -289,7 +287,7 @@ mod tests {
             entries: vec![AckEntry { queue: QueueId(0), offset: QueueOffset(0), epoch: DeliveryEpoch(2) }],
         };
         let command = Command::AckMessages(acks).encode(UnixMillis(2_100));
-        model.apply(3, &command, &Answer::Acked(vec![DeliveryOutcome::Done]).encode()).unwrap();
+        model.apply(3, &command, Answer::Acked(vec![DeliveryOutcome::Done])).unwrap();
         assert!(lease(&mut model, 4, 9_000, 2, 12_000).is_err());
     }
 }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use ledgermq_broker::execution::{Waiters, WakeLongPolls};
 use ledgermq_common::clock::SteppedClock;
 use ledgermq_common::{FeatureLevel, GroupId, LogIndex, NodeId, PhysicalOffset};
@@ -24,9 +23,9 @@ use ledgermq_raft_store::io::{Disk, SimulatedDisk};
 use ledgermq_raft_store::machine::RecoveredLog;
 use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{
-    AppliedEntry, ApplyError, EntryId, Group, PeerServer, SnapshotReader, StateMachine,
+    AnyAnswer, AppliedEntry, ApplyError, EntryId, Group, PeerServer, SnapshotReader, StateMachine,
 };
-use ledgermq_state::{BrokerState, CheckpointMode, StateConfig};
+use ledgermq_state::{Answer, BrokerState, CheckpointMode, Refusal, StateConfig};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -402,15 +401,15 @@ impl StateMachine for Witnessed {
         self.inner.applied()
     }
 
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError> {
-        let before = answers.len();
-        self.inner.apply(entries, answers)?;
-        assert_eq!(answers.len() - before, entries.len(), "the machine answers every entry");
-        for (entry, answer) in entries.iter().zip(&mut answers[before..]) {
-            if self.diverges && entry.id.index.get() % 50 == 49 {
-                *answer = Bytes::from_static(&[255, 6]);
-            }
-            self.oracle.applied(self.node, entry, answer);
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
+        let mut given = Vec::with_capacity(entries.len());
+        self.inner.apply(entries, &mut given)?;
+        assert_eq!(given.len(), entries.len(), "the machine answers every entry");
+        for (entry, answer) in entries.iter().zip(given) {
+            let diverges = self.diverges && entry.id.index.get() % 50 == 49;
+            let answer = if diverges { Answer::Refused(Refusal::Malformed) } else { answer.into_value() };
+            self.oracle.applied(self.node, entry, &answer);
+            answers.push(AnyAnswer::new(answer));
         }
         if let Some(last) = entries.last() {
             self.applied_at.store(last.payload_at.get(), Ordering::SeqCst);

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use ledgermq_common::{FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_raft_store::AppliedEntry;
 use ledgermq_raft_store::group::GroupStatus;
-use ledgermq_state::{ClientHash, Decision, DeliveryEpoch, StateDigest};
+use ledgermq_state::{Answer, ClientHash, Decision, DeliveryEpoch, StateDigest};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -81,7 +81,7 @@ pub struct EntryRecord {
     pub payload_at: u64,
     pub payload_len: usize,
     pub payload_hash: u64,
-    pub answer_hash: u64,
+    pub answer: Answer,
 }
 
 impl EntryRecord {
@@ -308,7 +308,7 @@ impl Oracle {
         state.trace.event(format_args!("node {node}"), format_args!("snapshot of entry {applied} installed"));
     }
 
-    pub fn applied(&self, node: usize, entry: &AppliedEntry, answer: &Bytes) {
+    pub fn applied(&self, node: usize, entry: &AppliedEntry, answer: &Answer) {
         self.0.lock().applied(node, entry, answer);
     }
 
@@ -539,14 +539,14 @@ impl State {
         self.answered_max = self.answered_max.max(index + 1);
     }
 
-    fn applied(&mut self, node: usize, entry: &AppliedEntry, answer: &Bytes) {
+    fn applied(&mut self, node: usize, entry: &AppliedEntry, answer: &Answer) {
         let index = entry.id.index.get();
         let record = EntryRecord {
             term: entry.id.term.get(),
             payload_at: entry.payload_at.get(),
             payload_len: entry.payload.len(),
             payload_hash: xxh3_64(&entry.payload),
-            answer_hash: xxh3_64(answer),
+            answer: answer.clone(),
         };
         match self.replicas[node].applied {
             None => self.violate(format!("node {node} applied entry {index} before it recovered its state")),
@@ -577,7 +577,7 @@ impl State {
         index: u64,
         record: EntryRecord,
         payload: &Bytes,
-        answer: &Bytes,
+        answer: &Answer,
     ) {
         if let Some((last, before)) = self.entries.last_key_value()
             && (*last > index || before.term > record.term || before.payload_at >= record.payload_at)
@@ -596,7 +596,7 @@ impl State {
             payloads.insert(record.payload_at, Bytes::copy_from_slice(payload));
         }
         self.entries.insert(index, record);
-        if let Err(what) = self.model.apply(index, payload, answer) {
+        if let Err(what) = self.model.apply(index, payload, answer.clone()) {
             self.violate(what);
         }
     }

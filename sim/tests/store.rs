@@ -19,7 +19,7 @@ use ledgermq_raft_store::store::{
     EntryKind, Identity, LogStore, NewEntry, OpenError, StoreConfig, StoreFault, VoteRecord, WriterSpawn,
 };
 use ledgermq_raft_store::{
-    AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Retention, SnapshotReader,
+    AnyAnswer, AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Retention, SnapshotReader,
     StateMachine, Timings,
 };
 
@@ -321,8 +321,8 @@ impl StateMachine for Idle {
         None
     }
 
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError> {
-        answers.extend(entries.iter().map(|_| Bytes::new()));
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
+        answers.extend(entries.iter().map(|_| AnyAnswer::new(())));
         Ok(())
     }
 

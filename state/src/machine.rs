@@ -13,10 +13,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bytes::Bytes;
 use ledgermq_common::{FeatureLevel, GroupId, LogIndex, NodeId, PhysicalOffset, QueueId};
 use ledgermq_raft_store::{
-    AppliedEntry, ApplyError, EntryId, Member, RecoveredLog, SnapshotReader, StateMachine,
+    AnyAnswer, AppliedEntry, ApplyError, EntryId, Member, RecoveredLog, SnapshotReader, StateMachine,
 };
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -456,7 +455,7 @@ impl StateMachine for BrokerState {
         self.durability.lock().kept
     }
 
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError> {
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
         if let (Some(fault), Some(entry)) = (&self.durability.lock().fault, entries.first()) {
             return Err(ApplyError { id: entry.id, reason: fault.to_string() });
         }
@@ -465,7 +464,7 @@ impl StateMachine for BrokerState {
             let mut applied = self.applied.write();
             for entry in entries {
                 match applied.apply(entry, &mut effects) {
-                    Ok(answer) => answers.push(answer.encode()),
+                    Ok(answer) => answers.push(AnyAnswer::new(answer)),
                     Err(error) => {
                         return Err(ApplyError { id: entry.id, reason: error.to_string() });
                     }

@@ -387,8 +387,7 @@ impl HostedGroup {
     /// For what makes room on a full disk: it has the last of it nearly to itself.
     pub(super) async fn propose_on_full_disk(&self, command: Bytes) -> Result<Answer, Ended> {
         self.check_room_for_the_last()?;
-        let answer = self.group.propose(command).await.map_err(|error| self.ended(error))?;
-        Ok(Answer::decode(&answer).expect("apply of this same process encoded the answer"))
+        self.group.propose(command).await.map_err(|error| self.ended(error))
     }
 
     /// The topic, made now where it is missing and the settings allow it.

@@ -249,8 +249,9 @@ async fn a_transaction_id_that_expired_is_refused_as_unknown() {
     let ids: Vec<String> = (0..600).map(|number| format!("other-{number}")).collect();
     let propose_all = async |stamp: UnixMillis, ids: &[String]| {
         let halves: Vec<NewHalf> = ids.iter().map(|id| new_half(id)).collect();
-        let answer = hosted.group().propose(encode_halves(stamp, topic, &halves)).await.expect("stored");
-        let Ok(Answer::Halves(halves)) = Answer::decode(&answer) else { panic!("halves") };
+        let answer =
+            hosted.group().propose::<Answer>(encode_halves(stamp, topic, &halves)).await.expect("stored");
+        let Answer::Halves(halves) = answer else { panic!("halves") };
         let ends = ids.iter().zip(halves).map(|(id, half)| {
             let end = EndTransaction {
                 topic,
@@ -259,7 +260,7 @@ async fn a_transaction_id_that_expired_is_refused_as_unknown() {
                 decision: Decision::Rollback,
                 source: DecisionSource::Producer,
             };
-            hosted.group().propose(Stored::EndTransaction(end).encode(stamp))
+            hosted.group().propose::<Answer>(Stored::EndTransaction(end).encode(stamp))
         });
         for ended in futures_util::future::join_all(ends).await {
             ended.expect("decided");

@@ -29,13 +29,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::errors::ProposeError;
+use crate::machine::AnyAnswer;
 use crate::raft::server::Raft;
 use crate::raft::vocabulary::{Command, Consensus};
 
 /// Commands that go to openraft in one message, and so in one append.
 const TOGETHER_MAX: usize = 4_096;
 
-type Outcome = Result<Bytes, ProposeError>;
+type Outcome = Result<AnyAnswer, ProposeError>;
 
 struct Proposal {
     command: Command,
@@ -107,7 +108,7 @@ async fn answer(
     let mut outcomes = outcomes.fuse();
     for proposer in proposers {
         let outcome = match outcomes.next().await {
-            Some(Ok(Ok(written))) => Ok(written.response.0),
+            Some(Ok(Ok(written))) => Ok(written.response),
             Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
                 // openraft may name this replica while its lease is in doubt; that helps nobody.
                 let leader = forward.leader_id.map(NodeId).filter(|leader| *leader != node);
@@ -133,7 +134,7 @@ mod tests {
         let (proposers, answers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
         answer(Box::pin(outcomes), proposers, NodeId(1)).await;
         for answered in answers {
-            assert_eq!(answered.await, Ok(Err(ProposeError::OutcomeUnknown)));
+            assert!(matches!(answered.await, Ok(Err(ProposeError::OutcomeUnknown))));
         }
     }
 

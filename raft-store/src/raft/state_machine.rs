@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use ledgermq_common::{LogIndex, PhysicalOffset, Term};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -24,13 +23,12 @@ use super::log_storage::PurgePermit;
 use super::membership::MembershipFile;
 use super::predecessor::Own;
 use super::vocabulary::{
-    Answer, CommittedLeaderId, Consensus, LogId, Node, Payload, SnapshotMeta, StoredMembership, entry_id,
-    log_id,
+    CommittedLeaderId, Consensus, LogId, Node, Payload, SnapshotMeta, StoredMembership, entry_id, log_id,
 };
 use crate::defects::{self, Defect};
 use crate::group::GroupFault;
 use crate::io::lacks_room;
-use crate::machine::{AppliedEntry, EntryId, SnapshotReader, StateMachine};
+use crate::machine::{AnyAnswer, AppliedEntry, EntryId, SnapshotReader, StateMachine};
 use crate::offload::Offload;
 use crate::snapshot::{SnapshotCatalog, SnapshotFile, SnapshotHead};
 use crate::store::LogStore;
@@ -140,7 +138,7 @@ pub(crate) struct Applier {
 struct Batch {
     entries: Vec<AppliedEntry>,
     responders: Vec<Option<ApplyResponder<Consensus>>>,
-    answers: Vec<Bytes>,
+    answers: Vec<AnyAnswer>,
     bytes: usize,
 }
 
@@ -157,7 +155,7 @@ impl Applier {
         self.reached(last, Some(payload_at));
         for (responder, answer) in batch.responders.drain(..).zip(batch.answers.drain(..)) {
             if let Some(responder) = responder {
-                responder.send(Answer(answer));
+                responder.send(answer);
             }
         }
         batch.entries.clear();
@@ -255,7 +253,7 @@ impl RaftStateMachine<Consensus> for Applier {
             }
             self.reached(id, entry.payload_at);
             if let Some(responder) = responder {
-                responder.send(Answer(Bytes::new()));
+                responder.send(AnyAnswer::new(()));
             }
         }
         self.apply_batch(&mut batch)
@@ -407,7 +405,7 @@ mod tests {
             None
         }
 
-        fn apply(&self, _: &[AppliedEntry], _: &mut Vec<Bytes>) -> Result<(), ApplyError> {
+        fn apply(&self, _: &[AppliedEntry], _: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
             Ok(())
         }
 
@@ -456,8 +454,7 @@ mod tests {
     }
 
     async fn append(store: &LogStore, upto: u64) -> SnapshotBoundary {
-        let command =
-            |index| NewEntry { id: id(index), kind: EntryKind::Normal, payload: Bytes::from_static(b"x") };
+        let command = |index| NewEntry { id: id(index), kind: EntryKind::Normal, payload: "x".into() };
         store.append((0..=upto).map(command).collect(), Box::new(|_| {})).await.expect("appends");
         store.flushed().wait_for(|flushed| *flushed == Some(id(upto))).await.expect("it runs");
         store.boundary_at(LogIndex(upto)).expect("readable").expect("present")

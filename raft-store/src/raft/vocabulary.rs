@@ -13,7 +13,7 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
 
 use super::membership::LoggedMembership;
-use crate::machine::EntryId;
+use crate::machine::{AnyAnswer, EntryId};
 use crate::store::ReplicaId;
 
 /// Random election timeouts come from the seed of the group, so that a simulation repeats.
@@ -42,7 +42,7 @@ pub(crate) struct Consensus;
 
 impl openraft::RaftTypeConfig for Consensus {
     type D = Command;
-    type R = Answer;
+    type R = AnyAnswer;
     type NodeId = u64;
     type Node = Node;
     type Term = u64;
@@ -76,10 +76,6 @@ impl fmt::Display for Command {
         fmt::Debug::fmt(self, f)
     }
 }
-
-/// What the state machine answered; empty for entries that are not commands.
-#[derive(Debug)]
-pub(crate) struct Answer(pub(crate) Bytes);
 
 #[derive(Clone)]
 pub(crate) enum Payload {

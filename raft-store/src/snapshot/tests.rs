@@ -4,13 +4,14 @@ use std::io::{Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ledgermq_common::{GroupId, LogIndex, PhysicalOffset, Term};
 
 use super::body::PIECE_BYTES;
 use super::*;
 use crate::io::{Disk, RealDisk};
-use crate::machine::{AppliedEntry, ApplyError, EntryId, RecoveredLog, SnapshotReader, StateMachine};
+use crate::machine::{
+    AnyAnswer, AppliedEntry, ApplyError, EntryId, RecoveredLog, SnapshotReader, StateMachine,
+};
 use crate::raft::vocabulary::StoredMembership;
 use crate::store::SnapshotBoundary;
 
@@ -189,7 +190,7 @@ impl StateMachine for Doubles {
         None
     }
 
-    fn apply(&self, _: &[AppliedEntry], _: &mut Vec<Bytes>) -> Result<(), ApplyError> {
+    fn apply(&self, _: &[AppliedEntry], _: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
         Ok(())
     }
 

@@ -17,8 +17,8 @@ use ledgermq_raft_store::group::{OpenGroupError, ProposeError};
 use ledgermq_raft_store::io::RealDisk;
 use ledgermq_raft_store::store::{OpenError, ReplicaId, StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{
-    AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Member, PeerServer, Retention,
-    SnapshotReader, StateMachine, Timings,
+    AnyAnswer, AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Member, PeerServer,
+    Retention, SnapshotReader, StateMachine, Timings,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
@@ -56,13 +56,13 @@ impl StateMachine for Recorder {
         self.state.lock().applied
     }
 
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError> {
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
         let mut state = self.state.lock();
         for entry in entries {
             assert!(state.applied < Some(entry.id), "entries come once and in order");
             state.applied = Some(entry.id);
             state.commands.push((entry.id.index, entry.payload_at, entry.payload.clone()));
-            answers.push(entry.payload.clone());
+            answers.push(AnyAnswer::new(entry.payload.clone()));
         }
         Ok(())
     }

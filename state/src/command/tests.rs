@@ -562,8 +562,7 @@ proptest! {
     ) {
         let bytes = Bytes::from([&[1, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..], &body].concat());
         let _ = Command::decode(&bytes);
-        let _ = StoredMessage::decode(&Bytes::from(body.clone()));
-        let _ = crate::Answer::decode(&Bytes::from(body));
+        let _ = StoredMessage::decode(&Bytes::from(body));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Replicas that apply the same log are the same, whatever the program did.
 
+use ledgermq_raft_store::AnyAnswer;
 use proptest::prelude::*;
 
 use super::program_leader::Leader;
@@ -7,16 +8,20 @@ use super::programs::{Step, steps};
 use super::*;
 
 /// A follower that applies the leader's log in batches of its own.
-fn follow(log: &Log, batch: usize) -> (Replica, Vec<Bytes>) {
+fn follow(log: &Log, batch: usize) -> (Replica, Vec<Answer>) {
     let follower = Replica::in_memory();
     let mut answers = Vec::new();
     for entries in log.entries.chunks(batch) {
         follower.state.apply(entries, &mut answers).expect("applied");
     }
-    (follower, answers)
+    (follower, values(answers))
 }
 
-fn answers_of(log: &Log) -> Vec<Bytes> {
+fn values(answers: Vec<AnyAnswer>) -> Vec<Answer> {
+    answers.into_iter().map(AnyAnswer::into_value).collect()
+}
+
+fn answers_of(log: &Log) -> Vec<Answer> {
     follow(log, 1).1
 }
 
@@ -63,7 +68,7 @@ proptest! {
         let mut answers = Vec::new();
         restored.state.apply(&log.entries[middle..], &mut answers).expect("applied");
         prop_assert_eq!(restored.state.state_digest(), leader.replica.state.state_digest());
-        prop_assert_eq!(&answers, &answers_of(log)[middle..]);
+        prop_assert_eq!(&values(answers), &answers_of(log)[middle..]);
     }
 }
 

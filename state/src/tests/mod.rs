@@ -174,7 +174,7 @@ impl Replica {
         let mut answers = Vec::new();
         self.state.apply(std::slice::from_ref(&entry), &mut answers).expect("applied");
         self.state.log_flushed(entry.id.index);
-        Answer::decode(&answers[0]).expect("our own answer")
+        answers.remove(0).into_value()
     }
 
     pub(super) fn topic(&mut self, name: &str, queues: u32) -> TopicId {

@@ -16,7 +16,7 @@ use tokio::net::TcpSocket;
 use super::*;
 use crate::group::{Environment, GroupConfig, Member, Retention, Timings};
 use crate::io::{DirectoryLock, Disk, DiskFile, RealDisk};
-use crate::machine::{AppliedEntry, ApplyError, SnapshotReader, StateMachine};
+use crate::machine::{AnyAnswer, AppliedEntry, ApplyError, SnapshotReader, StateMachine};
 use crate::raft::log_storage::LogStorage;
 use crate::raft::membership;
 use crate::raft::vocabulary::{Membership, Node, StoredMembership};
@@ -38,10 +38,10 @@ impl StateMachine for LastApplied {
         None
     }
 
-    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<Bytes>) -> Result<(), ApplyError> {
+    fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
         for entry in entries {
             self.0.store(entry.id.index.get(), Ordering::SeqCst);
-            answers.push(Bytes::new());
+            answers.push(AnyAnswer::new(()));
         }
         Ok(())
     }

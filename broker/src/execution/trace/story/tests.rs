@@ -46,7 +46,7 @@ impl Bed {
         let mut answers = Vec::new();
         self.state.apply(std::slice::from_ref(&entry), &mut answers).expect("applied");
         self.entries.push(entry);
-        Answer::decode(&answers[0]).expect("an answer")
+        answers.remove(0).into_value()
     }
 
     fn propose(&mut self, command: &Command) -> Answer {
