@@ -12,6 +12,7 @@
 //! | [`drain`] | how fast a backlog is received and acknowledged: by a filter, in order |
 //! | [`fill`] | nothing: sends until so much is stored |
 //! | [`steady`] | sends at a steady rate, while something else goes on |
+//! | [`failover`] | the longest time without an acknowledgement when a leader dies |
 //! | [`reads`] | what a process read of files |
 //! | [`cost`] | CPU seconds, written bytes and memory of the server processes |
 //! | [`disk`] | fdatasync latency and sequential bandwidth of the disk below |
@@ -25,11 +26,13 @@ pub mod delayed;
 pub mod disk;
 pub mod drain;
 pub mod end_to_end;
+pub mod failover;
 pub mod fill;
 pub mod firing;
 pub mod in_order;
 mod latency;
 pub mod produce;
+mod publisher;
 pub mod reads;
 mod remoting;
 pub mod steady;

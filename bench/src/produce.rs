@@ -12,14 +12,23 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::latency::{Latency, LatencyRecorder};
+use crate::publisher::{Amqp, Nats, Publisher};
 use crate::remoting::RemotingProducer;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Grpc,
+    /// That of RocketMQ 4; the endpoint is that of name servers.
+    Remoting,
+    Amqp,
+    Nats,
+}
 
 #[derive(Debug, Clone)]
 pub struct ProduceSpec {
+    pub protocol: Protocol,
     pub endpoint: String,
     pub options: ClientOptions,
-    /// Sends by RocketMQ 4's protocol to the brokers that these name; by gRPC to `endpoint` otherwise.
-    pub name_servers: Option<String>,
     pub topic: String,
     pub message_size_bytes: usize,
     /// Requests in flight of each producer.
@@ -45,27 +54,39 @@ pub struct ProduceReport {
 }
 
 #[derive(Clone)]
-enum Sender {
+pub(crate) enum Sender {
     Grpc { producer: Producer, message: Box<Message>, batch: usize },
     Remoting(Arc<RemotingProducer>),
+    Other { publisher: Publisher, batch: usize },
 }
 
 impl Sender {
     /// With a connection of its own: producers of one client would share one.
-    async fn connect(spec: &ProduceSpec) -> anyhow::Result<Self> {
+    pub async fn connect(spec: &ProduceSpec) -> anyhow::Result<Self> {
         let body = Bytes::from(vec![b'.'; spec.message_size_bytes]);
-        if let Some(name_servers) = &spec.name_servers {
-            let credentials = spec.options.credentials.clone();
-            let producer =
-                RemotingProducer::connect(name_servers, credentials, &spec.topic, body, spec.batch).await?;
-            return Ok(Self::Remoting(Arc::new(producer)));
-        }
-        let client = Client::connect(&spec.endpoint, spec.options.clone()).await?;
-        let message = Box::new(Message::new(&spec.topic, body));
-        Ok(Self::Grpc { producer: client.producer(), message, batch: spec.batch })
+        let (endpoint, topic, batch) = (&spec.endpoint, &spec.topic, spec.batch);
+        Ok(match spec.protocol {
+            Protocol::Grpc => {
+                let producer = Client::connect(endpoint, spec.options.clone()).await?.producer();
+                Self::Grpc { producer, message: Box::new(Message::new(topic, body)), batch }
+            }
+            Protocol::Remoting => {
+                let credentials = spec.options.credentials.clone();
+                Self::Remoting(Arc::new(
+                    RemotingProducer::connect(endpoint, credentials, topic, body, batch).await?,
+                ))
+            }
+            Protocol::Amqp => {
+                Self::Other { publisher: Publisher::connect(Amqp, endpoint, topic, body).await?, batch }
+            }
+            Protocol::Nats => Self::Other {
+                publisher: Publisher::connect(Nats::default(), endpoint, topic, body).await?,
+                batch,
+            },
+        })
     }
 
-    async fn send(&self) -> anyhow::Result<()> {
+    pub async fn send(&self) -> anyhow::Result<()> {
         match self {
             Self::Grpc { producer, message, batch: 1 } => {
                 producer.send(Message::clone(message)).await?;
@@ -74,6 +95,7 @@ impl Sender {
                 producer.send_many(vec![Message::clone(message); *batch]).await?;
             }
             Self::Remoting(producer) => producer.send().await?,
+            Self::Other { publisher, batch } => publisher.send(*batch).await?,
         }
         Ok(())
     }
@@ -112,6 +134,10 @@ pub async fn run(
                     let counted = counting.load(Ordering::Relaxed);
                     let begun = Instant::now();
                     let outcome = sender.send().await;
+                    if outcome.is_err() {
+                        // One that fails at once would keep this thread for ever.
+                        tokio::task::yield_now().await;
+                    }
                     // A request that straddles the end of the counted time is left out.
                     if !counted || !counting.load(Ordering::Relaxed) {
                         continue;
@@ -119,7 +145,9 @@ pub async fn run(
                     match outcome {
                         Ok(()) => share.latencies.record(begun.elapsed()),
                         Err(error) => {
-                            tracing::warn!(%error, "send failed");
+                            if share.failed == 0 {
+                                tracing::warn!(%error, "send failed");
+                            }
                             share.failed += 1;
                         }
                     }

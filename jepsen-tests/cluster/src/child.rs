@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 const EXIT_POLL: Duration = Duration::from_millis(5);
 
-pub(super) struct ChildProcess {
+pub struct ChildProcess {
     child: Child,
     ended: Option<ExitStatus>,
 }

@@ -42,7 +42,7 @@ use ledgermq_proto::admin::{
 };
 use tokio::time::Instant;
 
-use child::ChildProcess;
+pub use child::ChildProcess;
 pub use clock::SkewedClock;
 use compose::Project;
 pub use compose::{ComposePlan, SIZES as COMPOSE_SIZES};

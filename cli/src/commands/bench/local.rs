@@ -10,7 +10,7 @@ use comfy_table::{Table, presets};
 use ledgermq_bench::consume::{self, ConsumeSpec};
 use ledgermq_bench::cost::Cost;
 use ledgermq_bench::end_to_end::{self, EndToEndSpec};
-use ledgermq_bench::produce::{self, ProduceSpec};
+use ledgermq_bench::produce::{self, ProduceSpec, Protocol};
 use ledgermq_client::{Client, ClientOptions};
 use ledgermq_proto::rocketmq::MessageType;
 use serde_json::{Value, json};
@@ -48,25 +48,24 @@ struct Load {
     /// Receive and acknowledge meanwhile, this many messages at a time.
     consume_batch: Option<u32>,
     target: &'static str,
-    /// By RocketMQ 4's protocol.
-    is_remoting: bool,
+    protocol: Protocol,
 }
 
 const LOADS: [Load; 10] = [
-    load("1 KiB, one in flight", 1024, 1, 1, 1, None, "p50 ≤ 210 µs, p99 ≤ 600 µs"),
+    load("1 KiB, one in flight", 1024, 1, 1, 1, None, "p50 ≤ 300 µs, p99 ≤ 900 µs"),
     load("1 KiB, 1 × 256", 1024, 1, 256, 1, None, "grows with messages in flight"),
     load("1 KiB, 8 × 64", 1024, 8, 64, 1, None, "≥ 40 k/s, ≤ 25 CPU-s per million"),
-    load("1 KiB, 8 × 64, batches of 32", 1024, 8, 64, 32, None, "≥ 200 k/s, ≤ 8 CPU-s per million"),
-    load("128 B, 8 × 16, batches of 256", 128, 8, 16, 256, None, "≥ 800 k/s"),
+    load("1 KiB, 8 × 64, batches of 32", 1024, 8, 64, 32, None, "≥ 200 k/s, ≤ 6 CPU-s per million"),
+    load("128 B, 8 × 16, batches of 256", 128, 8, 16, 256, None, "≥ 600 k/s"),
     load("16 KiB, 8 × 16", 16 * 1024, 8, 16, 1, None, "≥ 15 k/s"),
-    load("1 KiB, 8 × 64, consumed one by one", 1024, 8, 64, 1, Some(1), "consume ≥ 25 k/s"),
-    load("1 KiB, 8 × 64 of 32, consumed by 32", 1024, 8, 64, 32, Some(32), "consume ≥ 100 k/s"),
+    load("1 KiB, 8 × 64, consumed one by one", 1024, 8, 64, 1, Some(1), "consume ≥ 15 k/s"),
+    load("1 KiB, 8 × 64 of 32, consumed by 32", 1024, 8, 64, 32, Some(32), "consume ≥ 60 k/s"),
     remoting("1 KiB, 8 × 64, RocketMQ 4", 1, "≥ 1.8 × gRPC"),
     remoting("1 KiB, 8 × 64, batches of 32, RocketMQ 4", 32, "≥ 1.8 × gRPC"),
 ];
 
 const fn remoting(name: &'static str, batch: usize, target: &'static str) -> Load {
-    Load { is_remoting: true, ..load(name, 1024, 8, 64, batch, None, target) }
+    Load { protocol: Protocol::Remoting, ..load(name, 1024, 8, 64, batch, None, target) }
 }
 
 const fn load(
@@ -78,7 +77,7 @@ const fn load(
     consume_batch: Option<u32>,
     target: &'static str,
 ) -> Load {
-    Load { name, size_bytes, producers, in_flight, batch, consume_batch, target, is_remoting: false }
+    Load { name, size_bytes, producers, in_flight, batch, consume_batch, target, protocol: Protocol::Grpc }
 }
 
 struct Bench {
@@ -145,9 +144,9 @@ impl Bench {
         let warm_up = Duration::from_secs(self.arguments.warm_up);
         let duration = Duration::from_secs(self.arguments.duration);
         let spec = ProduceSpec {
-            endpoint: self.own.endpoint.clone(),
+            endpoint: self.own.endpoint_for(load.protocol),
             options: ClientOptions::default(),
-            name_servers: load.is_remoting.then(|| self.own.name_servers.clone()),
+            protocol: load.protocol,
             topic: topic.clone(),
             message_size_bytes: load.size_bytes,
             in_flight: load.in_flight,

@@ -1,8 +1,10 @@
 //! `ledgermq bench`: the load generator on the command line.
 
+mod compare;
 mod kinds;
 mod local;
 mod own_cluster;
+mod peers;
 mod recovery;
 mod snapshots;
 
@@ -44,6 +46,8 @@ pub enum BenchCommand {
     },
     /// Start a cluster on this machine and hold it against the targets.
     Local(local::LocalArgs),
+    /// Run the same loads against LedgerMQ, RocketMQ, RabbitMQ and NATS on this machine.
+    Compare(compare::CompareArgs),
     /// Start a cluster on this machine and measure each kind of message on it.
     Kinds(kinds::KindsArgs),
     /// What snapshots cost one broker, and how much memory it takes to start from one.
@@ -176,6 +180,7 @@ pub fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         BenchCommand::Local(arguments) => on_threads(1, local::run(arguments)),
+        BenchCommand::Compare(arguments) => on_threads(1, compare::run(arguments)),
         BenchCommand::Kinds(arguments) => on_threads(1, kinds::run(arguments)),
         BenchCommand::Snapshots(arguments) => on_threads(1, snapshots::run(arguments)),
         BenchCommand::Recovery(arguments) => on_threads(1, recovery::run(arguments)),
@@ -185,10 +190,14 @@ pub fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
 async fn produce(arguments: &ProduceArgs) -> anyhow::Result<Value> {
     let run = &arguments.run;
     create_topic(run).await?;
+    let (protocol, endpoint) = match arguments.protocol {
+        Protocol::Grpc => (produce::Protocol::Grpc, &run.connection.endpoint),
+        Protocol::Remoting => (produce::Protocol::Remoting, &arguments.name_servers),
+    };
     let spec = ProduceSpec {
-        endpoint: run.connection.endpoint.clone(),
+        protocol,
+        endpoint: endpoint.clone(),
         options: run.connection.options()?,
-        name_servers: (arguments.protocol == Protocol::Remoting).then(|| arguments.name_servers.clone()),
         topic: run.topic.clone(),
         message_size_bytes: arguments.message_size,
         in_flight: arguments.in_flight,

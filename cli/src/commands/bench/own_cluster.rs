@@ -7,6 +7,9 @@ use anyhow::Context as _;
 use clap::Args;
 use ledgermq_bench::cost::{CostSample, written_to_disk_of};
 use ledgermq_bench::disk::{self, Disk};
+use ledgermq_bench::produce::Protocol;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 
 use crate::cluster::{Cluster, ClusterPlan, Member, Remoting, http_get};
 use crate::output;
@@ -19,6 +22,7 @@ const SEGMENT_SIZE_BYTES: u64 = 1024 * 1024 * 1024;
 /// been given less than this for a second, or after this time.
 const QUIET_BYTES_PER_S: u64 = 4 * 1024 * 1024;
 const QUIET_WITHIN: Duration = Duration::from_secs(60);
+const IS_LEADER: &str = "ledgermq_raft_is_leader{";
 const LOG_BYTES: &str = "ledgermq_commitlog_written_bytes_total{";
 
 #[derive(Debug, Clone, Args)]
@@ -29,9 +33,21 @@ pub struct ClusterArgs {
     /// Threads of each broker; 0 is one per core.
     #[arg(long, default_value_t = 1)]
     worker_threads: usize,
+    /// Broker groups on the three brokers.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
+    groups: u32,
     /// A setting of the brokers, as in `--set raft.heartbeat_ms=50`. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
+}
+
+impl ClusterArgs {
+    pub fn new_dir(&self) -> anyhow::Result<TempDir> {
+        let parent = self.dir.clone().unwrap_or_else(std::env::temp_dir);
+        TempDir::with_prefix_in("ledgermq-bench-", &parent).with_context(|| {
+            format!("cannot make a directory in {}; choose another by --dir", parent.display())
+        })
+    }
 }
 
 /// What a measurement knows of its cluster.
@@ -39,10 +55,11 @@ pub struct OwnCluster {
     /// The leader first: the figures are of the broker, not of a hop that depends on luck.
     pub endpoint: String,
     /// For the protocol of RocketMQ 4.
-    pub name_servers: String,
+    name_servers: String,
     pub disk: Disk,
     leader_http: String,
-    pids: Vec<u32>,
+    leader_pid: u32,
+    pub pids: Vec<u32>,
     dir: PathBuf,
 }
 
@@ -52,15 +69,11 @@ pub async fn on_own_cluster<T, F: Future<Output = anyhow::Result<T>>>(
     measure: impl FnOnce(OwnCluster) -> F,
 ) -> anyhow::Result<T> {
     let binary = std::env::current_exe().context("cannot find this binary")?;
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("ledgermq-bench-");
-    let dir = match &arguments.dir {
-        Some(parent) => builder.tempdir_in(parent)?,
-        None => builder.tempdir()?,
-    };
+    let dir = arguments.new_dir()?;
     let disk = disk::measure(dir.path())?;
     let mut plan = ClusterPlan::new(binary, dir.path());
     plan.worker_threads = arguments.worker_threads;
+    plan.groups = arguments.groups;
     plan.segment_size_bytes = SEGMENT_SIZE_BYTES;
     plan.broker_settings = arguments.settings.clone();
     plan.log = "warn".to_owned();
@@ -89,13 +102,14 @@ async fn wait_for(cluster: &mut Cluster, dir: &Path, disk: Disk) -> anyhow::Resu
     let endpoint = format!("{};{}", cluster.access_point(leader)?, cluster.broker_access_points());
     let name_servers = cluster.remoting_nameservers();
     let leader_http = cluster.http_address(leader)?;
+    let leader_pid = cluster.pid(leader)?;
     let members: Vec<Member> = cluster.members().collect();
     let pids = members.into_iter().map(|member| cluster.pid(member)).collect::<anyhow::Result<Vec<_>>>()?;
     wait_for_quiet(dir).await;
-    Ok(OwnCluster { endpoint, name_servers, disk, leader_http, pids, dir: dir.to_owned() })
+    Ok(OwnCluster { endpoint, name_servers, disk, leader_http, leader_pid, pids, dir: dir.to_owned() })
 }
 
-async fn wait_for_quiet(dir: &Path) {
+pub async fn wait_for_quiet(dir: &Path) {
     let until = tokio::time::Instant::now() + QUIET_WITHIN;
     let Some(mut before) = written_to_disk_of(dir) else { return };
     while tokio::time::Instant::now() < until {
@@ -109,6 +123,23 @@ async fn wait_for_quiet(dir: &Path) {
 }
 
 impl OwnCluster {
+    pub fn endpoint_for(&self, protocol: Protocol) -> String {
+        if protocol == Protocol::Remoting { &self.name_servers } else { &self.endpoint }.clone()
+    }
+
+    /// What kills the broker that led at the start, which must still lead.
+    pub async fn leader_killer(&self) -> anyhow::Result<impl FnOnce() -> anyhow::Result<()>> {
+        let metrics = http_get(&self.leader_http, "/metrics").await?.body;
+        let leads = metrics.lines().any(|line| line.starts_with(IS_LEADER) && line.ends_with(" 1"));
+        anyhow::ensure!(
+            leads,
+            "there was an election during the measurement; stop other programs and repeat it"
+        );
+        // It is a child that nobody has waited for, so the id is still its own.
+        let pid = Pid::from_raw(self.leader_pid.try_into()?).context("the leader has no process id")?;
+        Ok(move || Ok(kill_process(pid, Signal::KILL)?))
+    }
+
     /// What all its processes used so far.
     pub fn cost(&self) -> anyhow::Result<CostSample> {
         CostSample::take(&self.pids, Some(&self.dir))

@@ -124,7 +124,7 @@ async fn measure(arguments: &SnapshotsArgs, dir: &Path) -> anyhow::Result<Value>
     let load = ProduceSpec {
         endpoint: plan.client.clone(),
         options: ClientOptions::default(),
-        name_servers: None,
+        protocol: produce::Protocol::Grpc,
         topic: TOPIC.to_owned(),
         message_size_bytes: arguments.message_size,
         in_flight: 16,
