@@ -2,6 +2,7 @@
 //! clock; and what commands read and print. No file, socket or thread is opened here.
 
 pub mod clock;
+pub mod coalescing;
 pub mod config;
 pub mod crash;
 pub mod features;

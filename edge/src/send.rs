@@ -34,9 +34,10 @@ impl Edge {
         let topic = first.topic.clone();
         let (carriers, accepted) = self.carrier(context, &topic, &first.id).await?;
         validate::message_type_fits(&topic, accepted, messages.iter())?;
+        // Boxed, so that an ordinary send does not allocate and copy the room for the others.
         let stored = match accepted {
-            MessageType::Lite => self.send_lite(context, &topic, messages).await?,
-            MessageType::Fifo => self.send_in_order(context, &topic, messages).await?,
+            MessageType::Lite => Box::pin(self.send_lite(context, &topic, messages)).await?,
+            MessageType::Fifo => Box::pin(self.send_in_order(context, &topic, messages)).await?,
             // A priority is a queue of the group that was chosen: its leader takes the queue.
             MessageType::Normal | MessageType::Delay | MessageType::Priority | MessageType::Transaction => {
                 if accepted == MessageType::Transaction {

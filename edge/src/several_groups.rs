@@ -132,7 +132,10 @@ impl Edge {
         let mut polls = FuturesUnordered::new();
         for PollOf { group, may_have_executed, waits } in &asked.groups {
             polls.push(async move {
-                sleep_until(begins).await;
+                // A timer for a time that has come still waits for the next millisecond.
+                if Instant::now() < begins {
+                    sleep_until(begins).await;
+                }
                 waits.store(true, Ordering::Relaxed);
                 let caller = &self.shared.caller;
                 let answer = caller.call_noting(group, context, request, until, may_have_executed).await;

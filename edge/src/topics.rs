@@ -174,7 +174,7 @@ impl Edge {
         if let Some(found) = choice.made().zip(message_type) {
             return Ok(found);
         }
-        let made = self.create_everywhere(context, &order, topic).await?;
+        let made = Box::pin(self.create_everywhere(context, &order, topic)).await?;
         let first = made.into_iter().next().ok_or_else(|| topic_not_found(topic.as_str()))?;
         Ok((Carriers { asked_first: Vec::new(), chosen: first.group }, first.description.message_type))
     }

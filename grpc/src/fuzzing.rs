@@ -4,6 +4,7 @@
 use ledgermq_common::message::MessageType;
 use ledgermq_edge::protobuf::read_sent;
 use ledgermq_edge::validate::{ack_entries, attempt_id, deliver_at_ms, message_id, receipt_handle};
+use ledgermq_proto::framing::Deframer;
 use ledgermq_proto::{messaging, rocketmq};
 use prost::Message as _;
 
@@ -15,6 +16,11 @@ const NOW_MS: u64 = 1_700_000_000_000;
 /// A request of a client.
 pub fn client_request(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
+    assert_eq!(
+        deframed(rest, usize::from(*kind) + 1),
+        deframed(rest, usize::MAX),
+        "the pieces of a body mattered"
+    );
     match kind % 7 {
         0 => {
             if let Ok(request) = rocketmq::SendMessageRequest::decode(rest) {
@@ -86,4 +92,16 @@ fn check_handle(text: &str) {
     if let Ok(handle) = receipt_handle(text) {
         assert_eq!(handle.encode(), text, "a receipt handle has two texts");
     }
+}
+
+/// The messages of a body that arrives in pieces, or the code that it is refused with.
+fn deframed(body: &[u8], piece_bytes: usize) -> Result<Vec<rocketmq::Resource>, tonic::Code> {
+    let (mut deframer, mut messages) = (Deframer::default(), Vec::new());
+    for piece in body.chunks(piece_bytes) {
+        deframer.push(piece.to_vec().into());
+        while let Some(message) = deframer.message(1024).map_err(|status| status.code())? {
+            messages.push(message);
+        }
+    }
+    Ok(messages)
 }

@@ -2,11 +2,13 @@
 //! beside it. It translates and nothing else; what is asked is carried out by the [`Edge`].
 //!
 //! ```text
-//! client ─► service ─► headers ─► validate ─► a typed call of Edge ─► status ─► client
+//! client ─► port ─► direct or service ─► headers ─► validate ─► a typed call of Edge ─► status ─► client
 //! ```
 //!
 //! | Module | What lives there |
 //! |---|---|
+//! | [`port`] | connections, and which code a call goes to |
+//! | [`direct`] | sends, receives and acknowledgements, without the generated code |
 //! | [`service`] | the gRPC services; one module per RPC family behind them |
 //! | [`headers`] | who calls and how long they wait |
 //! | [`access`] | whose request it is, and what it takes |
@@ -23,11 +25,13 @@
 pub mod access;
 mod clients;
 mod consumers;
+mod direct;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod headers;
 mod lite;
 mod offsets;
+mod port;
 mod receipts;
 mod receive;
 pub mod route;
@@ -40,15 +44,10 @@ mod validate;
 
 use std::sync::Arc;
 
-use ledgermq_common::limits::CLIENT_REQUEST_BYTES_MAX;
 use ledgermq_edge::Edge;
-use ledgermq_proto::messaging::batch_server::BatchServer;
-use ledgermq_proto::messaging::offsets_server::OffsetsServer;
-use ledgermq_proto::rocketmq::messaging_service_server::MessagingServiceServer;
 
 use crate::consumers::Consumers;
 use crate::route::{AdvertisedAddress, RouteEndpoints};
-use crate::service::Services;
 
 #[derive(Debug, Clone)]
 pub struct FrontConfig {
@@ -68,24 +67,5 @@ pub struct Front {
 impl Front {
     pub fn new(config: FrontConfig, edge: Edge) -> Self {
         Self { edge, config: Arc::new(config), consumers: Arc::default() }
-    }
-
-    /// For the router of the client port.
-    pub fn messaging_service(&self) -> MessagingServiceServer<Services> {
-        MessagingServiceServer::new(Services(self.clone()))
-            .max_decoding_message_size(CLIENT_REQUEST_BYTES_MAX)
-            .max_encoding_message_size(CLIENT_REQUEST_BYTES_MAX)
-    }
-
-    /// For the router of the client port: what our own clients may ask beyond RocketMQ's protocol.
-    pub fn batch_service(&self) -> BatchServer<Services> {
-        BatchServer::new(Services(self.clone()))
-            .max_decoding_message_size(CLIENT_REQUEST_BYTES_MAX)
-            .max_encoding_message_size(CLIENT_REQUEST_BYTES_MAX)
-    }
-
-    /// For the router of the client port, too: offsets that know of resets.
-    pub fn offsets_service(&self) -> OffsetsServer<Services> {
-        OffsetsServer::new(Services(self.clone()))
     }
 }

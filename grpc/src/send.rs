@@ -25,7 +25,7 @@ impl Front {
     /// `permitted`: whether who sends may.
     pub(crate) async fn send_message(
         &self,
-        context: CallContext,
+        context: &CallContext,
         request: SendMessageRequest,
         permitted: Result<(), Refused>,
     ) -> SendMessageResponse {
@@ -33,20 +33,20 @@ impl Front {
             Ok(admitted) => admitted,
             Err(refused) => {
                 let ids = request.messages.into_iter().take(SEND_BATCH_MESSAGES_MAX).map(id_of);
-                return none_stored(&context, refused, ids);
+                return none_stored(context, refused, ids);
             }
         };
         let messages = request.messages.into_iter();
         let messages = messages.map(|message| read_sent(message, topic.clone(), context.peer));
         let mut messages: Arc<Vec<Message>> = Arc::new(messages.collect());
-        let stored = self.edge.send(&context, &admitted, &mut messages).await;
+        let stored = self.edge.send(context, &admitted, &mut messages).await;
         let ids = Arc::unwrap_or_clone(messages).into_iter().map(|message| message.id);
         match stored {
             Ok(stored) => {
                 let entries = stored.into_iter().zip(ids).map(|(stored, id)| result(stored, id)).collect();
                 SendMessageResponse { status: Some(ok()), entries }
             }
-            Err(refused) => none_stored(&context, refused, ids),
+            Err(refused) => none_stored(context, refused, ids),
         }
     }
 

@@ -4,7 +4,6 @@
 //! SDKs tear the connection down.
 
 use std::pin::Pin;
-use std::task::Poll;
 
 use async_trait::async_trait;
 use futures_util::{Stream, StreamExt as _};
@@ -44,7 +43,7 @@ type Answer<T> = Result<Response<T>, Status>;
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// An answer that can say no.
-trait Refusable: Default {
+pub(crate) trait Refusable: Default {
     fn status(&mut self) -> &mut Option<RmqStatus>;
 }
 
@@ -91,7 +90,7 @@ where
     Ok(Response::new(answer.unwrap_or_else(|refused| refusal(refused, language))))
 }
 
-fn refusal<A: Refusable>(refused: Refused, language: ClientLanguage) -> A {
+pub(crate) fn refusal<A: Refusable>(refused: Refused, language: ClientLanguage) -> A {
     let mut answer = A::default();
     *answer.status() = Some(refused_status(refused, language));
     answer
@@ -112,14 +111,7 @@ impl MessagingService for Services {
     }
 
     async fn send_message(&self, request: Request<SendMessageRequest>) -> Answer<SendMessageResponse> {
-        let Opened { context, headers, message } = open(request);
-        Ok(Response::new(match context {
-            Ok(mut context) => {
-                let admitted = admit(&self.0, &mut context, &headers, &message).await;
-                self.0.send_message(context, message, admitted).await
-            }
-            Err(refused) => refusal(refused, ClientLanguage::Other),
-        }))
+        Ok(Response::new(refusal(bad_headers(request)?, ClientLanguage::Other)))
     }
 
     async fn query_assignment(
@@ -133,41 +125,13 @@ impl MessagingService for Services {
         &self,
         request: Request<ReceiveMessageRequest>,
     ) -> Answer<Self::ReceiveMessageStream> {
-        let Opened { context, headers, message } = open(request);
-        let mut context = match context {
-            Ok(context) => context,
-            Err(refused) => {
-                let status = refused_status(refused, ClientLanguage::Other);
-                let content = Some(receive_message_response::Content::Status(status));
-                return Ok(Response::new(one(ReceiveMessageResponse { content })));
-            }
-        };
-        let front = self.0.clone();
-        // The poll lives in the answer's stream: a client that goes away drops it, and with it the poll.
-        let items = async move {
-            let admitted = admit(&front, &mut context, &headers, &message).await;
-            front.receive_message(&context, admitted.map(|()| message)).await
-        };
-        let stream = futures_util::stream::once(items).flat_map(|(items, arrival)| {
-            arrival.begin();
-            // Asked for what comes after the last item, the connection has taken that one. The encoder
-            // looks ahead as long as it is answered at once, so the first question is not.
-            let mut is_looking_ahead = arrival.is_awaited();
-            let taken = futures_util::stream::poll_fn(move |context| {
-                if std::mem::take(&mut is_looking_ahead) {
-                    context.waker().wake_by_ref();
-                    return Poll::Pending;
-                }
-                arrival.confirm();
-                Poll::Ready(None)
-            });
-            futures_util::stream::iter(items.into_iter().map(Ok)).chain(taken)
-        });
-        Ok(Response::new(Box::pin(stream)))
+        let status = refused_status(bad_headers(request)?, ClientLanguage::Other);
+        let content = Some(receive_message_response::Content::Status(status));
+        Ok(Response::new(one(ReceiveMessageResponse { content })))
     }
 
     async fn ack_message(&self, request: Request<AckMessageRequest>) -> Answer<AckMessageResponse> {
-        answer(&self.0, request, |context, request| self.0.ack_message(context, request)).await
+        Ok(Response::new(refusal(bad_headers(request)?, ClientLanguage::Other)))
     }
 
     async fn change_invisible_duration(
@@ -287,10 +251,17 @@ struct Opened<T> {
     message: T,
 }
 
-/// The connection's address is there whatever kind of listener took it.
+/// Why a call that [`crate::direct`] serves has come here.
+fn bad_headers<T>(request: Request<T>) -> Result<Refused, Status> {
+    open(request)
+        .context
+        .err()
+        .ok_or_else(|| Status::internal("the port passed a good request to the wrong code"))
+}
+
 fn open<T>(request: Request<T>) -> Opened<T> {
     let connection = request.extensions().get::<ClientConnectInfo>();
-    let peer = connection.map(|connection| connection.peer_addr).or_else(|| request.remote_addr());
+    let peer = connection.map(|connection| connection.peer_addr);
     let connection = connection.map(|connection| Connection(connection.ended.clone()));
     let (headers, _, message) = request.into_parts();
     let context = headers::context(&headers, peer);
@@ -299,7 +270,7 @@ fn open<T>(request: Request<T>) -> Opened<T> {
 }
 
 /// Whose request it is, and whether he may.
-async fn admit(
+pub(crate) async fn admit(
     front: &Front,
     context: &mut CallContext,
     headers: &MetadataMap,

@@ -34,22 +34,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::config::{InvalidValue, NameserverConfig, TlsModeSetting};
 use crate::http;
 use crate::registry::{Registry, RegistryService};
 
-/// A client that vanished without a word is noticed within interval and timeout.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-const CONNECTION_STREAMS_MAX: u32 = 16_384;
-/// Calls given up by their clients before this process saw them: all of a connection, after it stood
-/// still for a while.
-const PENDING_RESETS_MAX: usize = 4_096;
-const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
 /// Requests in progress get this long at shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
@@ -139,25 +129,9 @@ impl Nameserver {
         let remoting = ledgermq_remoting_front::Front::new(edge.clone(), Arc::default(), None);
         let leaves = leaving.clone();
         let remoting = tokio::spawn(async move { remoting.serve(Port::NameServer, frames, leaves).await });
-        let served = tonic::transport::Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
-            .max_concurrent_streams(CONNECTION_STREAMS_MAX)
-            .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .add_service(front.messaging_service())
-            .add_service(front.batch_service())
-            .add_service(front.offsets_service())
-            .add_service(register)
-            .add_service(crate::admin::service(registry.clone(), peer_tls.clone(), edge.clone()))
-            .serve_with_incoming_shutdown(incoming, leaving.clone().cancelled_owned());
-        let clients = tokio::spawn(async move {
-            if let Err(error) = served.await {
-                error!(%error, "the client port stopped");
-            }
-        });
+        let admin = crate::admin::service(registry.clone(), peer_tls.clone(), edge.clone());
+        let clients =
+            tokio::spawn(front.serve(incoming, tonic::service::Routes::new(register).add_service(admin)));
         let shown = http::Shown { registry: registry.clone(), peer_tls: peer_tls.clone() };
         let http = http::serve(http_listener, shown, leaving.clone().cancelled_owned());
         let sweeper = registry.clone();

@@ -1,4 +1,4 @@
-//! The wire contracts of LedgerMQ as Rust types: generated code and nothing else.
+//! The wire contracts of LedgerMQ as Rust types: generated code, and the [`framing`] of gRPC.
 //!
 //! | Module | Package | Spoken between |
 //! |---|---|---|
@@ -25,6 +25,8 @@
     clippy::doc_lazy_continuation,
     reason = "generated from names and comments"
 )]
+
+pub mod framing;
 
 // The nesting repeats the package names because generated code refers to other packages by relative `super::` paths.
 mod apache {

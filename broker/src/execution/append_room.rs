@@ -61,6 +61,13 @@ impl AppendRoom {
     pub async fn enter(&self, bytes: usize, deadline: Instant) -> Result<Inside<'_>, NotExecuted> {
         // One command may be larger than all the room: it then has the room to itself.
         let permits = u32::try_from(bytes.min(APPEND_BYTES_MAX)).expect("a few MiB");
+        if let Ok(permit) = self.room.try_acquire_many(permits) {
+            return Ok(Inside { room: self, _permit: permit });
+        }
+        Box::pin(self.stand_in_line(permits, deadline)).await
+    }
+
+    async fn stand_in_line(&self, permits: u32, deadline: Instant) -> Result<Inside<'_>, NotExecuted> {
         let mut permit = std::pin::pin!(self.room.acquire_many(permits));
         let mut looks_while_moving = 0;
         loop {

@@ -200,6 +200,7 @@ async fn execute(
     let answer = match request {
         GroupRequest::Send(send) => produce::send(hosted, context, send).await,
         // Boxed: otherwise every send would allocate and copy the room of the largest request.
+        GroupRequest::Ack(ack) => Box::pin(acknowledge::ack(hosted, ack)).await,
         _ => Box::pin(carry_out(hosted, context, request)).await,
     };
     match answer {

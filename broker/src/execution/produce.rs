@@ -84,7 +84,10 @@ pub async fn send(
     context: &CallContext,
     send: &SendRequest,
 ) -> Result<GroupResponse, Ended> {
-    let topic = hosted.topic_or_create(&send.topic).await?;
+    let topic = match hosted.state.topic(send.topic.as_str()) {
+        Some(topic) => topic,
+        None => Box::pin(hosted.topic_or_create(&send.topic)).await?,
+    };
     let topic = several_types(hosted, topic, send).await?;
     let target = Target::new(hosted, topic, send.generation);
     let sent: Vec<Sent<'_>> = send.messages.iter().map(|message| Sent { message, target: &target }).collect();

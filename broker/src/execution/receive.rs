@@ -197,7 +197,7 @@ impl Poll<'_> {
                 return Ok(Vec::new());
             }
             if Instant::now() >= ends {
-                return self.last_look().await;
+                return Box::pin(self.last_look()).await;
             }
             let Some(place) = &place else {
                 let (topic, group) = (self.topic.id, self.consumer_group.id);
@@ -247,14 +247,14 @@ impl Poll<'_> {
     /// Unwanted messages alone are put behind the group from `skipped_min` on.
     async fn look(&self, skipped_min: usize) -> Result<Look, Ended> {
         if self.is_lite {
-            return self.look_lite().await;
+            return Box::pin(self.look_lite()).await;
         }
         let others = match &self.membership {
             Some(membership) => membership.others().await?,
             None => Others::default(),
         };
         if self.consumer_group.settings.fifo {
-            return self.look_in_order(skipped_min, &others).await;
+            return Box::pin(self.look_in_order(skipped_min, &others)).await;
         }
         let Some(mut plan) = self.plan(&others) else { return Ok(Look::Nothing) };
         let mut records = Records::default();

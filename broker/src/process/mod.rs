@@ -244,14 +244,9 @@ impl Broker {
         }
         tasks.spawn(admin::rosters::keep_current(Arc::clone(&node)));
         tasks.spawn(http::serve(ports.http, Arc::clone(&node), turned_true(signals.closing.subscribe())));
-        let mut routes = Routes::builder();
-        routes
-            .add_service(front.messaging_service())
-            .add_service(front.batch_service())
-            .add_service(front.offsets_service())
-            .add_service(admin::service(edge.clone(), Arc::clone(&node), admin::Callers::Clients));
+        let admin = Routes::new(admin::service(edge.clone(), Arc::clone(&node), admin::Callers::Clients));
         let closing = turned_true(signals.closing.subscribe()).boxed().shared();
-        let clients = tokio::spawn(ports::serve_clients(ports.client, routes.routes(), closing.clone()));
+        let clients = tokio::spawn(front.serve(ports.client.into_incoming(closing.clone()), admin));
         let remoting =
             tokio::spawn(remoting::serve(ports.remoting, edge.clone(), Arc::clone(&node), token_of(closing)));
         for hosted in executor.groups() {

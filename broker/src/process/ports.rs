@@ -7,15 +7,12 @@
 //! | http | probes, Prometheus | see [`crate::http`] |
 //! | remoting | clients of RocketMQ 4, its tools | see [`remoting`]; closed unless configured |
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ledgermq_listener::{CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit};
 use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
-use tonic::service::Routes;
 
 use ledgermq_remoting_front::Port;
 
@@ -24,17 +21,6 @@ use super::groups::with_causes;
 use super::raft_runtime::RaftRuntime;
 use super::{StartError, remoting};
 use crate::config::{BrokerConfig, TlsModeSetting};
-
-/// A client that vanished without a word is noticed within interval and timeout.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Requests one client connection may have open; SDKs hold a few, load generators thousands.
-const CONNECTION_STREAMS_MAX: u32 = 16_384;
-/// Calls given up by their clients before this process saw them.
-const PENDING_RESETS_MAX: usize = 4_096;
-const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
 
 /// Sockets that are bound and not served yet.
 pub struct Ports {
@@ -66,31 +52,6 @@ pub async fn bind(
     let peer = raft.within(|| bind_peer(&config.listen.peer, peer_tls))?;
     let http = bind_http(&config.listen.http).await?;
     Ok(Ports { client, peer, http, remoting })
-}
-
-/// Serves clients until `leaving`; then closes the port, says GOAWAY, and returns when the
-/// requests in progress are answered.
-pub async fn serve_clients(
-    listener: ClientListener,
-    routes: Routes,
-    leaving: impl Future<Output = ()> + Send + Clone + 'static,
-) {
-    let served = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .max_concurrent_streams(CONNECTION_STREAMS_MAX)
-        // A process that stood still finds all the calls its clients gave up meanwhile; with the
-        // default of 20 it would take that for an attack and drop the connection.
-        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .add_routes(routes)
-        .serve_with_incoming_shutdown(listener.into_incoming(leaving.clone()), leaving)
-        .await;
-    if let Err(error) = served {
-        tracing::error!(error = %with_causes(&error), "the client port stopped");
-    }
 }
 
 fn bind_client(

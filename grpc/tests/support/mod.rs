@@ -26,6 +26,7 @@ use ledgermq_edge::group_call::{
 use ledgermq_edge::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
 use ledgermq_grpc::{Front, FrontConfig};
+use ledgermq_listener::{ClientListener, ListenerLimits, TlsMode};
 use ledgermq_peers::TcpConnect;
 use ledgermq_proto::messaging::StoreBatchRequest;
 use ledgermq_proto::messaging::batch_client::BatchClient;
@@ -303,8 +304,9 @@ impl Cluster {
         }
         let mut ports = Vec::new();
         for _ in 0..size {
-            let bind = || TcpListener::bind("127.0.0.1:0");
-            ports.push((bind().await.expect("peer port"), bind().await.expect("client port")));
+            let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+            let client = ClientListener::bind(any, TlsMode::Disabled, ListenerLimits::default());
+            ports.push((TcpListener::bind(any).await.expect("peer port"), client.expect("client port")));
         }
         // A node has one number in the whole cluster.
         let first = 1 + beside.map_or(0, |other| other.members.len() as u64);
@@ -313,7 +315,7 @@ impl Cluster {
             .map(|(node, (peer, client))| MemberView {
                 node: NodeId(node),
                 peer_address: peer.local_addr().expect("bound").to_string(),
-                client_address: client.local_addr().expect("bound").to_string(),
+                client_address: client.local_addr().to_string(),
                 remoting_address: String::new(),
             })
             .collect();
@@ -343,7 +345,7 @@ impl Cluster {
                         .add_service(forward_service(member.clone()))
                         .serve_with_incoming(TcpListenerStream::new(peer)),
                 );
-                let client_addr = client.local_addr().expect("bound");
+                let client_addr = client.local_addr();
                 let topology = FixedTopology {
                     group: group.clone(),
                     cluster: cluster.clone(),
@@ -363,13 +365,7 @@ impl Cluster {
                     advertised: AdvertisedAddress::new("127.0.0.1", client_addr.port()),
                 };
                 let front = Front::new(config, edge.clone());
-                tokio::spawn(
-                    tonic::transport::Server::builder()
-                        .add_service(front.messaging_service())
-                        .add_service(front.batch_service())
-                        .add_service(front.offsets_service())
-                        .serve_with_incoming(TcpListenerStream::new(client)),
-                );
+                tokio::spawn(front.serve(client.into_incoming(std::future::pending()), Default::default()));
                 Node { member, edge, client_addr }
             })
             .collect();
