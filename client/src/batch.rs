@@ -5,10 +5,10 @@ use ledgermq_common::limits::{BATCH_TOPICS_MAX, COMMAND_BYTES_MAX, SEND_BATCH_ME
 use ledgermq_proto::messaging::batch_client::BatchClient;
 use ledgermq_proto::messaging::{StoreBatchRequest, StoreBatchResponse, StoredPlace};
 
-use crate::connection::LiveConnection;
 use crate::error::BatchError;
 use crate::message::Message;
 use crate::retry::{Verdict, judge};
+use crate::transport::LiveConnection;
 
 /// Messages for [`Producer::send_batch`](crate::Producer::send_batch), of any topics of one broker group.
 ///

@@ -1,25 +1,18 @@
 //! HTTP/2 connections to the access points: dialled when first needed, shared by all callers, and
 //! replaced when they close.
 //!
-//! Requests go straight to hyper's connection task. tonic's own channel would add a queue and a
-//! task between, and would retry a dead address while another is alive.
+//! tonic's own channel would retry a dead address while another is alive.
 //!
 //! | Failure | What happens |
 //! |---|---|
 //! | connection refused, reset, GOAWAY | the next caller dials; [`Connections::turn_away`] moves all to the next access point |
-//! | host gone silently | HTTP/2 pings end the connection after [`KEEP_ALIVE_INTERVAL`] + [`KEEP_ALIVE_TIMEOUT`] |
+//! | host gone silently | HTTP/2 pings end the connection ([`crate::transport`]) |
 //! | process stopped | requests time out one by one; the first to do so turns all others away |
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper::body::Incoming;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -33,39 +26,7 @@ use crate::hedging::Hedging;
 use crate::options::ClientOptions;
 use crate::retry::{Line, REQUESTS_IN_FLIGHT_MAX};
 use crate::tls;
-
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes a server may send ahead: several answers of the largest batch.
-const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
-
-/// One open connection. Clones share it.
-#[derive(Clone)]
-pub(crate) struct LiveConnection {
-    sender: http2::SendRequest<tonic::body::Body>,
-    origin: http::Uri,
-}
-
-impl LiveConnection {
-    pub fn origin(&self) -> http::Uri {
-        self.origin.clone()
-    }
-}
-
-impl tower::Service<http::Request<tonic::body::Body>> for LiveConnection {
-    type Response = http::Response<Incoming>;
-    type Error = hyper::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
-        self.sender.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
-        Box::pin(self.sender.send_request(request))
-    }
-}
+use crate::transport::LiveConnection;
 
 pub(crate) struct Connections {
     points: Vec<Point>,
@@ -187,6 +148,11 @@ impl Connections {
         if let Some(live) = lane.open() {
             return Ok(live);
         }
+        // Boxed, or every request would carry the room for a TLS handshake.
+        Box::pin(self.open(point, lane)).await
+    }
+
+    async fn open(&self, point: &Point, lane: &Lane) -> Result<LiveConnection, UnreachableAccessPoint> {
         let _dialling = lane.dialling.lock().await;
         if let Some(live) = lane.open() {
             return Ok(live);
@@ -223,7 +189,7 @@ impl Connections {
 
 impl Lane {
     fn open(&self) -> Option<LiveConnection> {
-        self.live.lock().as_ref().filter(|live| !live.sender.is_closed()).cloned()
+        self.live.lock().as_ref().filter(|live| !live.is_closed()).cloned()
     }
 }
 
@@ -237,22 +203,5 @@ where
         .path_and_query("/")
         .build()
         .map_err(|error| error.to_string())?;
-    let (sender, connection) = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    let shown = address.to_string();
-    tokio::spawn(async move {
-        match connection.await {
-            Ok(()) => tracing::debug!(access_point = shown, "connection closed"),
-            Err(error) => tracing::debug!(access_point = shown, %error, "connection lost"),
-        }
-    });
-    Ok(LiveConnection { sender, origin })
+    LiveConnection::open(stream, origin).await.map_err(|error| error.to_string())
 }

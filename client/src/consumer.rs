@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ledgermq_common::limits::{ACK_ENTRIES_MAX, RECEIVE_BATCH_MESSAGES_MAX};
+use ledgermq_proto::framing::framed;
 use ledgermq_proto::rocketmq as wire;
 use ledgermq_proto::rocketmq::receive_message_response::Content;
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use crate::error::{AckError, MalformedAnswer, ReceiveError, Refused};
 use crate::message::{ReceivedMessage, Unusable, duration};
 use crate::retry::{Budget, CallFailure, Line, Verdict, call, judge, may_pass};
 use crate::session::{Session, messaging};
+use crate::transport::{Call, Rpc};
 
 /// A poll is given this much longer than it may wait, for the way there and back.
 pub(crate) const POLL_MARGIN: Duration = Duration::from_secs(3);
@@ -265,9 +267,8 @@ impl SimpleConsumer {
                 long_polling_timeout: Some(duration(wait)),
                 attempt_id: None,
             };
-            let request = self.session.request(request, time);
-            let broker = broker.name.clone();
-            async move { read_batch(live, request, &broker).await }
+            let sent = live.call(Rpc::Receive, self.session.headers(time), framed(&request));
+            async move { read_batch(sent?, &broker.name).await }
         })
         .await
     }
@@ -283,12 +284,10 @@ impl SimpleConsumer {
             topic: Some(self.session.resource(topic)),
             entries,
         };
+        let body = framed(&request);
         let outcome = call(&self.session.connections, self.session.budget("ack"), |live, time| {
-            let request = self.session.request(request.clone(), time);
-            async move {
-                let answer = messaging(live).ack_message(request).await?.into_inner();
-                Ok(judge_ack(answer, count))
-            }
+            let sent = live.call(Rpc::Ack, self.session.headers(time), body.clone());
+            async move { Ok(judge_ack(sent?.answer().await?, count)) }
         })
         .await;
         match outcome {
@@ -314,9 +313,9 @@ impl SimpleConsumer {
                 let answer = messaging(live).query_route(request).await?.into_inner();
                 Ok(judge(answer.status, answer.message_queues))
             }
-        })
-        .await;
-        let queues = match (answer, known) {
+        });
+        // Boxed, or every receive would carry the room for it.
+        let queues = match (Box::pin(answer).await, known) {
             (Ok((queues, _)), _) => queues,
             // An old route still leads to every message; only a new group would be missed.
             (Err(CallFailure::NoAnswer(_)), Some(route)) => return Ok(route.brokers),
@@ -364,29 +363,20 @@ impl Batch {
 }
 
 /// Reads the answer to its end. A stream that breaks after messages still gave those messages.
-async fn read_batch(
-    live: crate::connection::LiveConnection,
-    request: tonic::Request<wire::ReceiveMessageRequest>,
-    broker: &str,
-) -> Result<Verdict<Batch>, tonic::Status> {
-    let mut stream = messaging(live).receive_message(request).await?.into_inner();
+async fn read_batch(sent: Call, broker: &str) -> Result<Verdict<Batch>, tonic::Status> {
     let mut batch = Batch::default();
     let mut status = None;
-    loop {
-        let item = match stream.message().await {
-            Ok(Some(item)) => item,
-            Ok(None) => break,
-            Err(_) if !batch.messages.is_empty() => return Ok(Verdict::Done(batch)),
-            Err(error) => return Err(error),
-        };
-        match item.content {
-            Some(Content::Status(received)) => status = Some(received),
-            Some(Content::Message(message)) => match ReceivedMessage::from_wire(message, broker) {
-                Ok(message) => batch.messages.push(message),
-                Err(unusable) => batch.unusable = Some(unusable),
-            },
-            Some(Content::DeliveryTimestamp(_)) | None => {}
-        }
+    let read = sent.each(|item: wire::ReceiveMessageResponse| match item.content {
+        Some(Content::Status(received)) => status = Some(received),
+        Some(Content::Message(message)) => match ReceivedMessage::from_wire(message, broker) {
+            Ok(message) => batch.messages.push(message),
+            Err(unusable) => batch.unusable = Some(unusable),
+        },
+        Some(Content::DeliveryTimestamp(_)) | None => {}
+    });
+    match read.await {
+        Err(_) if !batch.messages.is_empty() => return Ok(Verdict::Done(batch)),
+        read => read?,
     }
     match status {
         Some(status) if status.code == wire::Code::MessageNotFound as i32 => Ok(Verdict::Done(batch)),

@@ -60,6 +60,7 @@ mod send_order;
 mod session;
 mod tls;
 mod transaction;
+mod transport;
 
 pub use access_point::{AccessPoint, AccessPoints};
 pub use admin::Admin;

@@ -23,6 +23,8 @@ const EPOCH_2021_SECONDS: u64 = 1_609_459_200;
 #[derive(Debug, Clone)]
 pub struct MessageIdSource {
     clock: Arc<dyn Clock>,
+    /// Version, machine and process: asking for the process id is a system call.
+    prefix: Arc<str>,
 }
 
 impl Default for MessageIdSource {
@@ -33,18 +35,17 @@ impl Default for MessageIdSource {
 
 impl MessageIdSource {
     pub fn with_clock(clock: Arc<dyn Clock>) -> Self {
-        Self { clock }
+        Self { clock, prefix: format!("{}{:04X}", machine_in_hex(), std::process::id() & 0xffff).into() }
     }
 
     pub fn next_id(&self) -> String {
         static NEXT: OnceLock<AtomicU32> = OnceLock::new();
         let counter = NEXT.get_or_init(|| AtomicU32::new(rand::random())).fetch_add(1, Ordering::Relaxed);
         let seconds = (self.clock.now().get() / 1000).saturating_sub(EPOCH_2021_SECONDS);
-        let pid = std::process::id() & 0xffff;
         let mut id = String::with_capacity(34);
-        id.push_str(machine_in_hex());
+        id.push_str(&self.prefix);
         // Formatting into a String cannot fail.
-        let _ = write!(id, "{pid:04X}{:08X}{counter:08X}", seconds & 0xffff_ffff);
+        let _ = write!(id, "{:016X}", seconds << 32 | u64::from(counter));
         id
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::{Clock, SystemClock};
 use ledgermq_common::limits::{COMMAND_BYTES_MAX, SEND_BATCH_MESSAGES_MAX};
+use ledgermq_proto::framing::framed;
 use ledgermq_proto::messaging::StoreBatchRequest;
 use ledgermq_proto::rocketmq as wire;
 use tokio::time::Instant;
@@ -16,6 +17,7 @@ use crate::message_id::MessageIdSource;
 use crate::retry::{Budget, Verdict, call, judge, may_pass};
 use crate::send_order::{SendOrder, Turn};
 use crate::session::{Session, messaging};
+use crate::transport::Rpc;
 
 /// Cheap to clone; clones are the same client to the cluster.
 #[derive(Clone)]
@@ -102,22 +104,21 @@ impl Producer {
     ) -> Result<Vec<(SendReceipt, Option<wire::SendResultEntry>)>, SendError> {
         check_batch(&messages)?;
         let messages = self.to_wire(messages, message_type);
-        let ids: Vec<String> = messages
-            .iter()
-            .map(|message| {
-                message.system_properties.as_ref().map_or_else(String::new, |s| s.message_id.clone())
-            })
-            .collect();
         let count = messages.len();
         let budget = self.session.send_budget("send");
         let _turn = self.turn(&messages, &budget).await?;
         let request = wire::SendMessageRequest { messages };
+        let body = framed(&request);
+        let mut ids = Vec::with_capacity(count);
+        ids.extend(
+            request
+                .messages
+                .into_iter()
+                .map(|message| message.system_properties.map(|system| system.message_id).unwrap_or_default()),
+        );
         let (entries, attempts) = call(&self.session.connections, budget, |live, time| {
-            let request = self.session.request(request.clone(), time);
-            async move {
-                let answer = messaging(live).send_message(request).await?.into_inner();
-                Ok(judge_send(answer, count))
-            }
+            let sent = live.call(Rpc::Send, self.session.headers(time), body.clone());
+            async move { Ok(judge_send(sent?.answer().await?, count)) }
         })
         .await?;
         let receipts = ids.into_iter().zip(entries.into_iter().map(Some).chain(std::iter::repeat(None)));

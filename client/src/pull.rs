@@ -24,12 +24,12 @@ use ledgermq_proto::rocketmq::pull_message_response::Content;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::connection::LiveConnection;
 use crate::consumer::{Filter, POLL_MARGIN};
 use crate::error::{GroupWasReset, MalformedAnswer, OffsetBehind, OffsetOutOfRange, PullError};
 use crate::message::{PulledMessage, Unusable, duration, timestamp};
 use crate::retry::{Budget, CallFailure, Line, Verdict, call, judge};
 use crate::session::{Session, messaging};
+use crate::transport::LiveConnection;
 
 /// One queue of a topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

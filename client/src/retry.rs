@@ -34,8 +34,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::connection::{Connections, LiveConnection};
+use crate::connection::Connections;
 use crate::error::{MalformedAnswer, NoAnswerInTime, Refused};
+use crate::transport::LiveConnection;
 
 /// Requests of one line of a client that are under way.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 2_048;
@@ -279,7 +280,7 @@ where
         }
     };
     *attempts = attempts.saturating_add(1);
-    let mut second = pin!(one(connections, point + 1, time, attempt));
+    let mut second = Box::pin(one(connections, point + 1, time, attempt));
     tokio::select! {
         biased;
         outcome = &mut first => match outcome {

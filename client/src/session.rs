@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use ledgermq_proto::rocketmq as wire;
 use ledgermq_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use ledgermq_proto::rocketmq::telemetry_command::Command;
@@ -17,26 +18,26 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
-use crate::connection::{Connections, LiveConnection};
+use crate::connection::Connections;
 use crate::consumer::Filter;
 use crate::options::{ClientOptions, sign};
 use crate::retry::{Budget, CallFailure, Line, call, judge};
 use crate::transaction::{TransactionChecker, answer_check};
+use crate::transport::{ANSWER_BYTES_MAX, LiveConnection};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(300);
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 const OUTGOING_COMMANDS_MAX: usize = 16;
 const CHECKS_AT_ONCE_MAX: usize = 64;
-/// The largest answer accepted: a batch of the largest messages in one item never occurs, because
-/// messages come one per item.
-const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 pub(crate) struct Session {
     pub connections: Arc<Connections>,
     pub options: ClientOptions,
     pub client_id: String,
     metadata: MetadataMap,
+    /// Of a call that has the whole request timeout, as nearly all have.
+    usual_headers: HeaderMap,
     role: Role,
     checks: Arc<Semaphore>,
     background: parking_lot::Mutex<Option<JoinHandle<()>>>,
@@ -57,8 +58,10 @@ pub(crate) struct Role {
 impl Session {
     pub fn start(connections: Arc<Connections>, options: ClientOptions, role: Role) -> Arc<Self> {
         let client_id = options.client_id.clone().unwrap_or_else(new_client_id);
+        let metadata = headers(&client_id, &options);
         let session = Arc::new(Self {
-            metadata: headers(&client_id, &options),
+            usual_headers: call_headers(&metadata, options.request_timeout),
+            metadata,
             connections,
             options,
             client_id,
@@ -125,6 +128,15 @@ impl Session {
         *request.metadata_mut() = self.metadata.clone();
         request.set_timeout(time);
         request
+    }
+
+    /// The same for [`LiveConnection::call`].
+    pub fn headers(&self, time: Duration) -> HeaderMap {
+        if time == self.options.request_timeout {
+            self.usual_headers.clone()
+        } else {
+            call_headers(&self.metadata, time)
+        }
     }
 
     /// For a request that [`Line::Others`] has.
@@ -284,6 +296,16 @@ fn new_client_id() -> String {
     static INDEX: AtomicU64 = AtomicU64::new(0);
     let index = INDEX.fetch_add(1, Ordering::Relaxed);
     format!("{}@{}@{index}@{:08x}", hostname(), std::process::id(), rand::random::<u32>())
+}
+
+fn call_headers(metadata: &MetadataMap, time: Duration) -> HeaderMap {
+    let mut request = tonic::Request::new(());
+    *request.metadata_mut() = metadata.clone();
+    request.set_timeout(time);
+    let mut headers = request.into_parts().0.into_headers();
+    headers.insert(CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+    headers.insert(TE, HeaderValue::from_static("trailers"));
+    headers
 }
 
 fn headers(client_id: &str, options: &ClientOptions) -> MetadataMap {
