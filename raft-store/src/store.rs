@@ -111,7 +111,7 @@ impl StoreConfig {
             replica_if_new: ReplicaId::draw(),
             has_peers: false,
             segment_bytes: 1 << 30,
-            tail_cache_bytes_max: 64 << 20,
+            tail_cache_bytes_max: 32 << 20,
             write_queue_bytes_max: 64 << 20,
             write_batch_bytes_max: 8 << 20,
             fill_ahead_bytes: 32 << 20,

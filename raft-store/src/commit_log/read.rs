@@ -16,6 +16,7 @@ use super::{CommitLog, Inner};
 use crate::frame::FrameHeader;
 use crate::position::LogPosition;
 use crate::segment::cursor::Stability;
+use crate::segment::points::POINT_INTERVAL_BYTES;
 use crate::segment::{FrameCursor, Point, Segment};
 use crate::store::{ReadError, StoredEntry};
 
@@ -208,9 +209,10 @@ impl CommitLog {
         // The whole region is verified once if it cannot change any more; else just this frame.
         let settled =
             next.filter(|next| place.applied.is_some_and(|applied| next.index.get() <= applied.get()));
-        let mut cursor = FrameCursor::new(segment, self.name, point.at, point.index);
-        let mut found = None;
         let stop = settled.map_or(place.end.at, |next| next.at);
+        let piece_bytes = stop.get().saturating_sub(point.at.get()).min(POINT_INTERVAL_BYTES) as usize;
+        let mut cursor = FrameCursor::reading(segment, self.name, point.at, point.index, piece_bytes);
+        let mut found = None;
         while cursor.at() < stop {
             let header = cursor.step()?;
             let inside =

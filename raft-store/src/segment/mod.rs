@@ -25,7 +25,7 @@
 //!   it is the same on every replica.
 //! - A segment gets its name only after its header *and everything in the segment before* is synced:
 //!   a named segment proves that the one before is complete. The other name is [`TEMPORARY_NAME`].
-//! - No append changes the length of the file or allocates: zeros are written ahead of it
+//! - Every append falls onto zeros, which for small ones are synced long before
 //!   ([`Segment::fill_to`], figures in [`prepare`]).
 //! - A file is never shortened and never used for another segment: readers may have it mapped.
 

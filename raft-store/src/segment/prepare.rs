@@ -32,6 +32,9 @@
 //!   zeros ahead of them, and hurries when there are not;
 //! - a segment that is needed is handed over at once, however little of it is filled. An append that
 //!   overtakes the zeros fills the gap itself: slower, never wrong;
+//! - while syncs are large ([`BULK_SYNC_BYTES`]) no zeros are written ahead: they would double what the disk is
+//!   given, to save the metadata of a few syncs. The room is reserved all the same, and filling goes on when syncs
+//!   are small again;
 //! - on a disk without room for one more segment none is made, and it is tried again every
 //!   [`RETRY_INTERVAL`] while the log is written, at the latest when the segment is needed.
 //!
@@ -67,6 +70,10 @@ const FILLED_AT: f64 = 0.8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// One write and sync of zeros. Small, because an append that syncs meanwhile waits for them.
 const FILL_PIECE_BYTES: u64 = 1 << 20;
+/// Zeros for a sync of this size take a disk longer than the metadata that they save.
+const BULK_SYNC_BYTES: u64 = 64 << 10;
+/// The mean size of syncs follows about so many, so that a single one changes little.
+const SYNCS_IN_MEAN: u64 = 64;
 
 /// A file with space and zeros, under the temporary name.
 #[derive(Debug)]
@@ -143,6 +150,7 @@ struct Told {
     requested_at: u64,
     /// Who fills waits until the appends are here.
     wake_at: Option<u64>,
+    sync_bytes_mean: u64,
 }
 
 /// How much the next piece of zeros is needed.
@@ -156,6 +164,15 @@ enum Need {
 }
 
 impl Told {
+    fn synced(&mut self, bytes: u64) {
+        let bytes = bytes.min(8 * BULK_SYNC_BYTES);
+        self.sync_bytes_mean = (self.sync_bytes_mean * (SYNCS_IN_MEAN - 1) + bytes) / SYNCS_IN_MEAN;
+    }
+
+    fn is_bulk(&self) -> bool {
+        self.sync_bytes_mean >= BULK_SYNC_BYTES
+    }
+
     /// Of the next segment, of which `filled` of `segment_bytes` are done.
     fn need_of_next(&self, filled: u64, segment_bytes: u64) -> Need {
         let left = segment_bytes.saturating_sub(self.requested_at) as f64;
@@ -197,7 +214,7 @@ impl Pace {
         let until = Instant::now() + pause.saturating_sub(took);
         let mut told = self.told.lock();
         loop {
-            if told.stop || told.wanted {
+            if told.stop || told.wanted || told.is_bulk() {
                 return false;
             }
             match need(&told) {
@@ -297,13 +314,22 @@ impl Preparer {
         }
     }
 
-    /// Called after each batch with the position in the file behind it.
-    pub fn keep_ahead(&mut self, segment: &Arc<Segment>, written: u64) -> Result<(), StoreFault> {
+    /// Called after each batch with its size and the position in the file behind it.
+    pub fn keep_ahead(
+        &mut self,
+        segment: &Arc<Segment>,
+        batch_bytes: u64,
+        written: u64,
+    ) -> Result<(), StoreFault> {
         let segment_bytes = segment.header.segment_bytes;
         if let Some(PrepareThread { work: Some(work), pace, .. }) = &self.thread {
-            pace.told.lock().appended(written, segment_bytes, &pace.changed);
+            let mut told = pace.told.lock();
+            told.synced(batch_bytes);
+            told.appended(written, segment_bytes, &pace.changed);
             let base = segment.base().get();
-            if segment.filled() < segment_bytes && self.filling != Some(base) {
+            if told.is_bulk() {
+                self.filling = None;
+            } else if segment.filled() < segment_bytes && self.filling != Some(base) {
                 self.filling = Some(base);
                 // A thread that is gone only costs speed: the writer fills before it writes.
                 let _ = work.send(Work::Fill { segment: Arc::clone(segment) });
@@ -467,6 +493,18 @@ mod tests {
         waits_for(34 * MIB);
         pace.told.lock().appended(34 * MIB + 1, SEGMENT, &pace.changed);
         assert!(follows.join().expect("it ended"));
+    }
+
+    #[test]
+    fn zeros_stop_while_syncs_are_large_but_not_for_a_single_one() {
+        let pace = asked_for_at(32 * MIB);
+        let fills_after = |syncs, bytes| {
+            (0..syncs).for_each(|_| pace.told.lock().synced(bytes));
+            pace.goes_on(Duration::ZERO, |_| Need::Now)
+        };
+        assert!(fills_after(1, 16 * MIB));
+        assert!(!fills_after(100, MIB));
+        assert!(fills_after(200, 1024));
     }
 
     #[test]

@@ -334,7 +334,7 @@ impl WriterCore {
         if position >= self.log.config.segment_bytes / 2 {
             self.preparer.request(position);
         }
-        Ok(self.preparer.keep_ahead(&self.active, position)?)
+        Ok(self.preparer.keep_ahead(&self.active, waiting.bytes, position)?)
     }
 
     /// The batch stays as it is until all of it is written.

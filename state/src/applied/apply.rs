@@ -225,8 +225,11 @@ impl Applied {
         }
         let stored_at = self.scalars.now;
         let mut stored = Vec::with_capacity(command.messages.len());
-        for message in &command.messages {
-            let key = WindowKey::new(level, command.topic, message);
+        let keys: Vec<_> =
+            command.messages.iter().map(|message| WindowKey::new(level, command.topic, message)).collect();
+        self.window.prefetch(&keys);
+        let mut marked = None;
+        for (message, key) in command.messages.iter().zip(keys) {
             if let Some(first) =
                 self.window.find(key).filter(|first| !self.generations.misses(command.topic, first))
             {
@@ -259,8 +262,10 @@ impl Applied {
             );
             self.window.insert(WindowEntry { key: key.get(), queue: queue.get(), offset, stored_at });
             self.keys.add(command.topic, &message.id, message.properties(), physical, record_bytes);
-            self.dirty.insert(RecordKey::queues_of(command.topic, queue.get()));
-            effects.arrived.insert((command.topic, queue));
+            if marked.replace(queue) != Some(queue) {
+                self.dirty.insert(RecordKey::queues_of(command.topic, queue.get()));
+                effects.arrived.insert((command.topic, queue));
+            }
             stored.push(StoredAt { queue, offset: QueueOffset(offset), stored_at, repeated: false });
         }
         Ok(Answer::Stored(stored))

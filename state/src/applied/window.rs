@@ -146,6 +146,15 @@ impl MessageIdWindow {
         Some(*self.at(whole(*found, self.oldest)))
     }
 
+    /// The tables are far larger than the processor's caches. With nothing between the looks, it waits for the
+    /// memory of many at once.
+    pub(crate) fn prefetch(&self, keys: &[WindowKey]) {
+        for key in keys {
+            let hash = key.id as u64;
+            std::hint::black_box(self.by_key[table_of(hash)].find(hash, |_| true));
+        }
+    }
+
     /// All ordinary messages with an id, whatever their content.
     pub(crate) fn with_id(&self, topic: TopicId, id: &[u8]) -> impl Iterator<Item = WindowEntry> {
         let low_half = id_hash(KEY_SEED, topic, id) as u64;

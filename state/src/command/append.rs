@@ -105,8 +105,8 @@ impl AppendedMessage {
             return Err(reader.malformed("topic of a message").into());
         }
         let id = reader.bytes(head.id_bytes, "message id")?;
-        reader.bytes(head.properties_bytes, "properties")?;
-        reader.bytes(head.body_bytes, "body")?;
+        reader.skip(head.properties_bytes, "properties")?;
+        reader.skip(head.body_bytes, "body")?;
         let record = reader.since(record_at);
         assert_eq!(record.len(), head.record_bytes, "record length");
         let record_at = u32::try_from(record_at).map_err(|_| reader.malformed("record position"))?;

@@ -70,12 +70,16 @@ impl<'a> FieldReader<'a> {
     }
 
     pub(crate) fn bytes(&mut self, len: usize, field: &'static str) -> Result<Bytes, MalformedField> {
+        self.skip(len, field)?;
+        Ok(self.since(self.at - len))
+    }
+
+    pub(crate) fn skip(&mut self, len: usize, field: &'static str) -> Result<(), MalformedField> {
         if len > self.remaining() {
             return Err(self.malformed(field));
         }
-        let slice = self.bytes.slice(self.at..self.at + len);
         self.at += len;
-        Ok(slice)
+        Ok(())
     }
 
     /// What was read since `start`, an earlier position of this reader.
