@@ -34,8 +34,8 @@ prepare)
 node*)
   # By default a send that has waited 200 ms is refused as busy. The other brokers let it wait.
   cat >"n$2.conf" <<END
-brokerClusterName=bench
-brokerName=bench
+brokerClusterName=peers
+brokerName=group-1
 brokerIP1=127.0.0.1
 bindAddress=127.0.0.1
 listenPort=$((PORT + 10 * $2))
@@ -44,7 +44,7 @@ storePathRootDir=$DIR/n$2
 storePathCommitLog=$DIR/n$2/commitlog
 flushDiskType=SYNC_FLUSH
 enableDLegerCommitLog=true
-dLegerGroup=bench
+dLegerGroup=group-1
 dLegerPeers=n1-127.0.0.1:$((PORT + 13));n2-127.0.0.1:$((PORT + 23));n3-127.0.0.1:$((PORT + 33))
 dLegerSelfId=n$2
 waitTimeMillsInSendQueue=5000
@@ -53,9 +53,9 @@ END
     org.apache.rocketmq.broker.BrokerStartup -c "n$2.conf"
   ;;
 topic)
-  admin updateTopic -c bench -t bench -r 8 -w 8 | grep success
+  admin updateTopic -c peers -t bench -r 8 -w 8 | grep success
   ;;
 leader)
-  admin clusterList | awk -v first="$PORT" '$1 == "bench" && $3 == 0 { sub(/.*:/, "", $4); print ($4 - first) / 10 }' | grep .
+  admin clusterList | awk -v first="$PORT" '$1 == "peers" && $3 == 0 { sub(/.*:/, "", $4); print ($4 - first) / 10 }' | grep .
   ;;
 esac
