@@ -705,9 +705,9 @@ mod tests {
     #[test]
     fn other_bytes_at_the_same_index_are_convicted() {
         let oracle = oracle();
-        oracle.applied(0, &entry(3, b"one"), &Bytes::new());
+        oracle.applied(0, &entry(3, b"one"), &Answer::Deleted(false));
         let before = oracle.violations().len();
-        oracle.applied(1, &entry(3, b"two"), &Bytes::new());
+        oracle.applied(1, &entry(3, b"two"), &Answer::Deleted(false));
         let violations = oracle.violations();
         assert!(violations[before..].iter().any(|text| text.contains("elsewhere it was")), "{violations:?}");
     }
@@ -715,10 +715,10 @@ mod tests {
     #[test]
     fn an_entry_applied_twice_or_left_out_is_convicted() {
         let oracle = oracle();
-        oracle.applied(0, &entry(3, b"a"), &Bytes::new());
-        oracle.applied(0, &entry(4, b"b"), &Bytes::new());
-        oracle.applied(0, &entry(4, b"b"), &Bytes::new());
-        oracle.applied(1, &entry(4, b"b"), &Bytes::new());
+        oracle.applied(0, &entry(3, b"a"), &Answer::Deleted(false));
+        oracle.applied(0, &entry(4, b"b"), &Answer::Deleted(false));
+        oracle.applied(0, &entry(4, b"b"), &Answer::Deleted(false));
+        oracle.applied(1, &entry(4, b"b"), &Answer::Deleted(false));
         let violations = oracle.violations();
         assert!(
             violations.iter().any(|text| text == "node 0 applied entry 4 again, 5 were applied"),
