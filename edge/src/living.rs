@@ -3,7 +3,8 @@
 //! A client of RocketMQ 4 takes one address for a broker group from the route and keeps it for up to 30 s,
 //! whatever becomes of the node. Any node forwards to the leader, so the address does not follow the leader;
 //! it moves only when its node dies. Broker groups begin at different nodes, so that a producer which lost
-//! one of them finds the next group at another address.
+//! one of them finds the next group at another address. A group that has to move goes where the fewest others
+//! are: clients keep that route for a while after the node is back, and the next one may end meanwhile.
 //!
 //! | What is seen of a node | What it counts as |
 //! |---|---|
@@ -21,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::edge::Edge;
-use crate::topology::{GroupView, MemberView};
+use crate::topology::{ClusterView, GroupView, MemberView};
 
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 pub const DEAD_AFTER: Duration = Duration::from_millis(1_500);
@@ -45,24 +46,47 @@ fn with_port(group: &GroupView) -> impl Iterator<Item = &MemberView> {
     group.members.iter().filter(|member| !member.remoting_address.is_empty())
 }
 
+/// Those members, from the one on at which the group begins.
+fn in_turn(group: &GroupView) -> impl Iterator<Item = &MemberView> {
+    let number = group.id.get().saturating_sub(1) as usize;
+    let first = number.checked_rem(with_port(group).count()).unwrap_or(0);
+    with_port(group).skip(first).chain(with_port(group).take(first))
+}
+
 impl Living {
-    /// The member that clients without a choice use, of those that have a port for them.
-    pub fn address_of<'a>(&self, group: &'a GroupView) -> Option<&'a str> {
-        let members: Vec<_> = with_port(group).collect();
-        let first = usize::try_from(group.id.get().saturating_sub(1)).ok()?.checked_rem(members.len())?;
+    /// The member of a group of `cluster` that clients without a choice use, of those that have a port for them.
+    pub fn address_of<'a>(&self, cluster: &ClusterView, group: &'a GroupView) -> Option<&'a str> {
         let nodes = self.nodes.lock();
-        let lives = |member: &MemberView| nodes.get(&member.node).is_none_or(|seen| seen.lives);
-        let in_turn = || members.iter().cycle().skip(first).take(members.len());
-        let chosen = in_turn().find(|member| lives(member)).or_else(|| in_turn().next())?;
-        Some(&chosen.remoting_address)
+        let lives = |member: &&MemberView| nodes.get(&member.node).is_none_or(|seen| seen.lives);
+        let first = in_turn(group).next()?;
+        if lives(&first) {
+            return Some(&first.remoting_address);
+        }
+        let mut named = Vec::new();
+        let mut moving = Vec::new();
+        for other in cluster.groups.values() {
+            match in_turn(other).next().filter(lives) {
+                Some(member) => named.push(member.node),
+                None => moving.push(other),
+            }
+        }
+        let groups_at = |named: &[NodeId], node: NodeId| named.iter().filter(|named| **named == node).count();
+        for other in moving.into_iter().filter(|other| other.name < group.name) {
+            let chosen = in_turn(other).filter(lives).min_by_key(|member| groups_at(&named, member.node));
+            named.extend(chosen.map(|member| member.node));
+        }
+        let chosen = in_turn(group).filter(lives).min_by_key(|member| groups_at(&named, member.node));
+        Some(&chosen.unwrap_or(first).remoting_address)
     }
 
     /// The living members, numbered as RocketMQ's tools know them: the leader is 0, the others have their node
     /// ids. Tools change things at 0 alone, so while no leader can be named another member stands in.
     pub fn by_broker_id<'a>(&self, group: &'a GroupView, leader: Option<NodeId>) -> BTreeMap<u64, &'a str> {
-        let stand_in = self.address_of(group);
         let nodes = self.nodes.lock();
-        let living = with_port(group).filter(|member| nodes.get(&member.node).is_none_or(|seen| seen.lives));
+        let lives = |member: &&MemberView| nodes.get(&member.node).is_none_or(|seen| seen.lives);
+        let stand_in = in_turn(group).find(lives).or_else(|| in_turn(group).next());
+        let stand_in = stand_in.map(|member| member.remoting_address.as_str());
+        let living = with_port(group).filter(lives);
         let mut addresses: BTreeMap<u64, &str> =
             living.map(|member| (member.node.get(), member.remoting_address.as_str())).collect();
         let master = leader.and_then(|leader| addresses.get(&leader.get()).copied()).or(stand_in);
@@ -128,14 +152,34 @@ mod tests {
             client_address: String::new(),
             remoting_address: format!("node-{node}"),
         });
-        let name = GroupName::parse("g").expect("a name");
+        let name = GroupName::parse(&format!("g{id}")).expect("a name");
         GroupView { id: GroupId(id), name, members: members.collect(), leader_hint: None }
+    }
+
+    fn cluster(groups: u32) -> ClusterView {
+        let groups = (1..=groups).map(group).map(|group| (group.name.clone(), group));
+        ClusterView { name: String::new(), groups: groups.collect() }
+    }
+
+    #[test]
+    fn groups_stay_on_different_nodes_whichever_one_is_dead() {
+        let routed = |groups, dead| {
+            let (living, cluster, began) = (Living::default(), cluster(groups), Instant::now());
+            living.heard(NodeId(dead), false, began);
+            living.heard(NodeId(dead), false, began + DEAD_AFTER);
+            let addresses = cluster.groups.values().filter_map(|group| living.address_of(&cluster, group));
+            addresses.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(routed(2, 1), "node-3 node-2");
+        assert_eq!(routed(2, 2), "node-1 node-3");
+        assert_eq!(routed(2, 3), "node-1 node-2");
+        assert_eq!(routed(4, 1), "node-2 node-2 node-3 node-3");
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_address_moves_when_its_node_dies_and_comes_back_with_it() {
         let living = Living::default();
-        let of = |id| living.address_of(&group(id)).map(str::to_owned).expect("an address");
+        let of = |id| living.address_of(&cluster(4), &group(id)).map(str::to_owned).expect("an address");
         let addresses = [of(1), of(2), of(3), of(4)];
         assert_eq!(addresses, ["node-1", "node-2", "node-3", "node-1"], "groups begin at different nodes");
 
@@ -171,8 +215,8 @@ mod tests {
         let living = Living::default();
         let mut group = group(1);
         group.members[0].remoting_address.clear();
-        assert_eq!(living.address_of(&group), Some("node-2"));
+        assert_eq!(living.address_of(&cluster(1), &group), Some("node-2"));
         group.members.iter_mut().for_each(|member| member.remoting_address.clear());
-        assert_eq!(living.address_of(&group), None);
+        assert_eq!(living.address_of(&cluster(1), &group), None);
     }
 }

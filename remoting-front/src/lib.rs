@@ -177,8 +177,8 @@ impl Front {
     /// What clients take for the place of a message. They ask there for single ones.
     pub(crate) fn store_host(&self, group: &GroupName, connection: &Connection) -> SocketAddr {
         let cluster = self.edge().topology().cluster();
-        let view = cluster.as_ref().and_then(|cluster| cluster.groups.get(group));
-        let told = view.and_then(|view| self.living().address_of(view)?.parse().ok());
+        let told = cluster
+            .and_then(|cluster| self.living().address_of(&cluster, cluster.groups.get(group)?)?.parse().ok());
         told.unwrap_or_else(|| connection.local())
     }
 

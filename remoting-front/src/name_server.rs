@@ -29,7 +29,7 @@ use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::{GroupRequest, GroupResponse, Refused};
 #[cfg(doc)]
 use ledgermq_edge::living::Living;
-use ledgermq_edge::topology::GroupView;
+use ledgermq_edge::topology::{ClusterView, GroupView};
 use ledgermq_remoting::bodies::{Body, BrokerData, ClusterInfo, QueueData, TopicList, TopicRoute};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::Frame;
@@ -95,7 +95,7 @@ async fn route(front: &Front, context: &CallContext, topic: &str) -> Result<Topi
             perm,
             topic_sys_flag: 0,
         });
-        route.broker_datas.push(broker(front, &cluster.name, view)?);
+        route.broker_datas.push(broker(front, &cluster, view)?);
     }
     Ok(route)
 }
@@ -136,7 +136,7 @@ async fn cluster(front: &Front, context: &CallContext) -> Result<ClusterInfo, Re
     for (name, view) in &cluster.groups {
         let members = front.by_broker_id(view).into_iter();
         let broker_addrs = members.map(|(id, address)| (signed(id), address.to_owned())).collect();
-        brokers.insert(name.to_string(), BrokerData { broker_addrs, ..broker(front, &cluster.name, view)? });
+        brokers.insert(name.to_string(), BrokerData { broker_addrs, ..broker(front, &cluster, view)? });
     }
     let names = brokers.keys().cloned().collect();
     Ok(ClusterInfo {
@@ -145,8 +145,8 @@ async fn cluster(front: &Front, context: &CallContext) -> Result<ClusterInfo, Re
     })
 }
 
-fn broker(front: &Front, cluster: &str, view: &GroupView) -> Result<BrokerData, Refusal> {
-    let address = front.living().address_of(view).ok_or_else(|| {
+fn broker(front: &Front, cluster: &ClusterView, view: &GroupView) -> Result<BrokerData, Refusal> {
+    let address = front.living().address_of(cluster, view).ok_or_else(|| {
         let remark = format!(
             "no node of broker group {} has a port for RocketMQ 4 clients (nodes.remoting in its configuration)",
             excerpt(view.name.as_str())
@@ -154,7 +154,7 @@ fn broker(front: &Front, cluster: &str, view: &GroupView) -> Result<BrokerData, 
         Refusal::new(response::SYSTEM_ERROR, remark)
     })?;
     Ok(BrokerData {
-        cluster: cluster.to_owned(),
+        cluster: cluster.name.clone(),
         broker_name: view.name.to_string(),
         broker_addrs: BTreeMap::from([(0, address.to_owned())]),
         enable_acting_master: false,
