@@ -33,8 +33,8 @@
 //! - a segment that is needed is handed over at once, however little of it is filled. An append that
 //!   overtakes the zeros fills the gap itself: slower, never wrong;
 //! - while syncs are large ([`BULK_SYNC_BYTES`]) no zeros are written ahead: they would double what the disk is
-//!   given, to save the metadata of a few syncs. The room is reserved all the same, and filling goes on when syncs
-//!   are small again;
+//!   given, to save the metadata of a few syncs. The room is reserved all the same. When syncs are small again, zeros
+//!   stay a piece or two ahead of them: the rest of the segment at once would slow them for many seconds;
 //! - on a disk without room for one more segment none is made, and it is tried again every
 //!   [`RETRY_INTERVAL`] while the log is written, at the latest when the segment is needed.
 //!
@@ -113,8 +113,10 @@ pub struct Preparer {
     prepared: Option<Prepared>,
     /// When the last attempt failed.
     failed: Option<Instant>,
-    /// The segment (by its base) whose filling was asked for.
-    filling: Option<u64>,
+    /// The physical offset up to which zeros were last asked for.
+    filling_upto: u64,
+    /// There were large syncs, so a segment may come into use with few zeros.
+    was_bulk: bool,
 }
 
 #[derive(Debug)]
@@ -128,7 +130,7 @@ struct PrepareThread {
 #[derive(Debug)]
 enum Work {
     Prepare,
-    Fill { segment: Arc<Segment> },
+    Fill { segment: Arc<Segment>, upto: u64 },
 }
 
 /// What the writer tells the thread while it works.
@@ -236,7 +238,17 @@ impl Pace {
 
 impl Preparer {
     pub fn inline(disk: Arc<dyn Disk>, plan: PreparePlan, room: Arc<LogRoom>) -> Self {
-        Self { disk, plan, room, thread: None, requested: false, prepared: None, failed: None, filling: None }
+        Self {
+            disk,
+            plan,
+            room,
+            thread: None,
+            requested: false,
+            prepared: None,
+            failed: None,
+            filling_upto: 0,
+            was_bulk: false,
+        }
     }
 
     pub fn threaded(
@@ -327,12 +339,13 @@ impl Preparer {
             told.synced(batch_bytes);
             told.appended(written, segment_bytes, &pace.changed);
             let base = segment.base().get();
-            if told.is_bulk() {
-                self.filling = None;
-            } else if segment.filled() < segment_bytes && self.filling != Some(base) {
-                self.filling = Some(base);
+            self.was_bulk |= told.is_bulk();
+            let just_ahead = written.next_multiple_of(FILL_PIECE_BYTES) + FILL_PIECE_BYTES;
+            let upto = if self.was_bulk { just_ahead.min(segment_bytes) } else { segment_bytes };
+            if !told.is_bulk() && segment.filled() < upto && self.filling_upto != base + upto {
+                self.filling_upto = base + upto;
                 // A thread that is gone only costs speed: the writer fills before it writes.
-                let _ = work.send(Work::Fill { segment: Arc::clone(segment) });
+                let _ = work.send(Work::Fill { segment: Arc::clone(segment), upto });
             }
             return Ok(());
         }
@@ -437,9 +450,9 @@ fn run(
                     return;
                 }
             }
-            Work::Fill { segment } => {
+            Work::Fill { segment, upto } => {
                 let mut started = Instant::now();
-                let filled = segment.fill_to(segment.header.segment_bytes, FILL_PIECE_BYTES, || {
+                let filled = segment.fill_to(upto, FILL_PIECE_BYTES, || {
                     segment.fill_file.sync_data()?;
                     let goes_on =
                         pace.goes_on(started.elapsed(), |told| told.need_behind_appends(segment.filled()));
@@ -458,7 +471,12 @@ fn run(
 
 #[cfg(test)]
 mod tests {
+    use ledgermq_common::PhysicalOffset;
+
     use super::*;
+    use crate::io::RealDisk;
+    use crate::position::LogPosition;
+    use crate::segment::{SegmentHeader, SegmentOwner};
 
     const MIB: u64 = 1 << 20;
     const SEGMENT: u64 = 64 * MIB;
@@ -505,6 +523,47 @@ mod tests {
         assert!(fills_after(1, 16 * MIB));
         assert!(!fills_after(100, MIB));
         assert!(fills_after(200, 1024));
+    }
+
+    #[test]
+    fn after_large_syncs_zeros_are_asked_for_just_ahead_of_the_appends() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let config = StoreConfig {
+            segment_bytes: SEGMENT,
+            fill_ahead_bytes: MIB,
+            ..StoreConfig::in_directory(directory.path().to_owned())
+        };
+        let plan = PreparePlan::of(&config);
+        let header = SegmentHeader {
+            owner: SegmentOwner { group: 1, cluster_hash: 2, node: 3 },
+            base: PhysicalOffset(0),
+            start: PhysicalOffset(HEADER_BYTES),
+            segment_bytes: SEGMENT,
+            before: LogPosition { at: PhysicalOffset(HEADER_BYTES), last: None, chain: 0 },
+            life: 1,
+        };
+        let prepared = prepare(&RealDisk, &plan).expect("a file");
+        let segment =
+            Arc::new(Segment::make(&RealDisk, directory.path(), prepared, header).expect("a segment"));
+        let room = LogRoom::new(Arc::new(RealDisk), directory.path().to_owned(), SEGMENT, 0);
+        let ((work, asked), (_, ready)) = (mpsc::channel(), mpsc::channel());
+        let mut preparer = Preparer {
+            thread: Some(PrepareThread { work: Some(work), ready, pace: Arc::default(), join: None }),
+            ..Preparer::inline(Arc::new(RealDisk), plan, Arc::new(room))
+        };
+        let mut asked_for_after = |syncs, bytes, written| {
+            (0..syncs).for_each(|_| preparer.keep_ahead(&segment, bytes, written).expect("no fault"));
+            let ends = asked.try_iter().map(|work| match work {
+                Work::Fill { upto, .. } => upto,
+                Work::Prepare => panic!("the next segment is asked for"),
+            });
+            ends.collect::<Vec<_>>()
+        };
+        assert_eq!(asked_for_after(10, 1024, HEADER_BYTES), [SEGMENT]);
+        assert!(asked_for_after(100, MIB, 10 * MIB).is_empty());
+        assert_eq!(asked_for_after(300, 1024, 10 * MIB + 1), [12 * MIB]);
+        assert_eq!(asked_for_after(300, 1024, 11 * MIB + 1), [13 * MIB]);
+        assert_eq!(asked_for_after(300, 1024, SEGMENT - 1), [SEGMENT]);
     }
 
     #[test]
