@@ -288,6 +288,24 @@ fn only_the_io_module_opens_files_of_the_log() {
     assert!(offenders.is_empty(), "these files reach around the disk boundary: {offenders:#?}");
 }
 
+/// A file that has grown past this has more than one job.
+const FILE_LINES_MAX: usize = 750;
+
+#[test]
+fn no_file_is_too_long() {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(workspace_root()).expect("the workspace") {
+        let folder = entry.expect("a readable folder").path();
+        if folder.join("Cargo.toml").exists() {
+            rust_files(&folder, &mut files);
+        }
+    }
+    assert!(!files.is_empty());
+    let lines = |path: &PathBuf| std::fs::read_to_string(path).expect("a source file").lines().count();
+    files.retain(|path| lines(path) > FILE_LINES_MAX);
+    assert!(files.is_empty(), "split what has more than {FILE_LINES_MAX} lines: {files:#?}");
+}
+
 /// Who dials past it speaks plaintext, whatever `peer_tls.mode` says.
 #[test]
 fn nodes_reach_each_other_by_peer_tls_alone() {
