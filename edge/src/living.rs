@@ -56,8 +56,7 @@ fn in_turn(group: &GroupView) -> impl Iterator<Item = &MemberView> {
 impl Living {
     /// The member of a group of `cluster` that clients without a choice use, of those that have a port for them.
     pub fn address_of<'a>(&self, cluster: &ClusterView, group: &'a GroupView) -> Option<&'a str> {
-        let nodes = self.nodes.lock();
-        let lives = |member: &&MemberView| nodes.get(&member.node).is_none_or(|seen| seen.lives);
+        let lives = &self.lives();
         let first = in_turn(group).next()?;
         if lives(&first) {
             return Some(&first.remoting_address);
@@ -82,8 +81,7 @@ impl Living {
     /// The living members, numbered as RocketMQ's tools know them: the leader is 0, the others have their node
     /// ids. Tools change things at 0 alone, so while no leader can be named another member stands in.
     pub fn by_broker_id<'a>(&self, group: &'a GroupView, leader: Option<NodeId>) -> BTreeMap<u64, &'a str> {
-        let nodes = self.nodes.lock();
-        let lives = |member: &&MemberView| nodes.get(&member.node).is_none_or(|seen| seen.lives);
+        let lives = &self.lives();
         let stand_in = in_turn(group).find(lives).or_else(|| in_turn(group).next());
         let stand_in = stand_in.map(|member| member.remoting_address.as_str());
         let living = with_port(group).filter(lives);
@@ -93,6 +91,12 @@ impl Living {
         addresses.retain(|_, address| Some(*address) != master);
         addresses.extend(master.map(|master| (0, master)));
         addresses
+    }
+
+    /// Whether a member lives. Nothing is heard while this is kept, so its answers fit each other.
+    fn lives(&self) -> impl Fn(&&MemberView) -> bool {
+        let nodes = self.nodes.lock();
+        move |member| nodes.get(&member.node).is_none_or(|seen| seen.lives)
     }
 
     fn heard(&self, node: NodeId, answered: bool, now: Instant) {
