@@ -1,52 +1,48 @@
 //! Free TCP ports for children. They lie below the range from which the kernel takes the local
 //! ports of outgoing connections, or a connection could take one between its choice and its use.
 
-use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, TcpListener};
-use std::sync::Mutex;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail};
 
 const FIRST: u16 = 15_000;
 const LAST: u16 = 32_000;
 
-/// Handed out by this process already, whether or not something listens there yet.
-static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+/// Of the ports that this process has handed out. Nothing listens on such a port before its child starts, or after
+/// it was killed; the UDP port of the same number tells this process and all others that it is taken.
+static CLAIMS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 
 pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
-    let mut taken = TAKEN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let range = usize::from(LAST - FIRST);
-    // Processes that choose at the same time begin at different places.
-    let start = (std::process::id() as usize).wrapping_mul(7_919);
-    let mut ports = Vec::with_capacity(count);
-    for step in 0..range {
-        if ports.len() == count {
-            return Ok(ports);
-        }
-        let offset = u16::try_from((start + step) % range).unwrap_or(0);
-        let port = FIRST + offset;
-        if !taken.contains(&port) && can_listen(port) {
-            taken.insert(port);
-            ports.push(port);
-        }
+    let ports: Vec<u16> = candidates(LAST).filter(|port| claim([*port])).take(count).collect();
+    if ports.len() < count {
+        bail!("fewer than {count} free ports between {FIRST} and {LAST}");
     }
-    bail!("fewer than {count} free ports between {FIRST} and {LAST}")
+    Ok(ports)
 }
 
 /// Ports for clients of RocketMQ 4, of which the first broker group's is named and the others follow from it.
 pub(crate) fn free_group_ports(groups: u32) -> anyhow::Result<u16> {
+    let groups = u16::try_from(groups)?;
     // Each has a second one below it, for old clients.
-    let steps = (0..u16::try_from(groups)?).flat_map(|group| [10 * group, 10 * group + 2]);
-    let steps: Vec<u16> = steps.collect();
-    let mut taken = TAKEN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let range = LAST - FIRST - 10 * u16::try_from(groups)?;
-    let start = (std::process::id() as u16).wrapping_mul(7_919);
-    let mut candidates = (0..range).map(|step| FIRST + start.wrapping_add(step) % range);
-    let is_free = |port: u16| !taken.contains(&port) && can_listen(port);
-    let lowest = candidates.find(|lowest| steps.iter().all(|step| is_free(lowest + step)));
-    let lowest = lowest.with_context(|| format!("no free ports for {groups} broker groups"))?;
-    taken.extend(steps.iter().map(|step| lowest + step));
-    Ok(lowest + 2)
+    let from =
+        |lowest: u16| (0..groups).flat_map(move |group| [lowest + 10 * group, lowest + 10 * group + 2]);
+    let lowest = candidates(LAST - 10 * groups).find(|lowest| claim(from(*lowest)));
+    Ok(lowest.with_context(|| format!("no free ports for {groups} broker groups"))? + 2)
+}
+
+/// Each process begins at a place of its own, so it seldom takes what another one's children have just left.
+fn candidates(end: u16) -> impl Iterator<Item = u16> {
+    let start = FIRST + (std::process::id() as u16).wrapping_mul(7_919) % (end - FIRST);
+    (start..end).chain(FIRST..start)
+}
+
+/// Takes all of them, or none.
+fn claim(ports: impl IntoIterator<Item = u16>) -> bool {
+    let claim_one = |port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok().filter(|_| can_listen(port));
+    let Some(claims) = ports.into_iter().map(claim_one).collect::<Option<Vec<_>>>() else { return false };
+    CLAIMS.lock().unwrap_or_else(PoisonError::into_inner).extend(claims);
+    true
 }
 
 pub(crate) fn can_listen(port: u16) -> bool {
@@ -55,6 +51,8 @@ pub(crate) fn can_listen(port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -64,6 +62,10 @@ mod tests {
         assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 40);
         for port in ports {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+            assert!(
+                UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err(),
+                "another process would take {port}"
+            );
         }
     }
 }
