@@ -125,3 +125,18 @@ fn a_broker_that_cannot_serve_never_says_ready() {
     let word = process.systemd.recv(&mut [0; 512]).map_err(|error| error.kind());
     assert_eq!(word, Err(ErrorKind::WouldBlock), "it said something");
 }
+
+/// Less than the tables that sled or openraft would add. Every page counts in a failover: the kernel frees them all
+/// before it closes the sockets of a killed leader.
+const IDLE_MEMORY_KIB_MAX: u64 = 20 * 1024;
+
+#[test]
+fn a_broker_that_has_nothing_to_do_holds_little_memory() {
+    let process = Supervised::start("broker", free_ports(3).unwrap());
+    assert!(process.hear().starts_with("READY=1"), "{}", process.log());
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.child.id())).unwrap();
+    let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    let memory_kib: u64 = anonymous.trim_end_matches("kB").trim().parse().unwrap();
+    println!("{memory_kib} KiB");
+    assert!(memory_kib < IDLE_MEMORY_KIB_MAX, "{memory_kib} KiB");
+}

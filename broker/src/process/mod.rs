@@ -35,7 +35,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base2histogram::LogScale;
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use ledgermq_common::steady_clock::SteadyClock;
@@ -158,9 +157,6 @@ impl Broker {
         config.validate()?;
         let guard = Arc::new(access::guard(&config)?);
         let first_administrator = access::first_administrator(&config, &guard)?;
-        // openraft's histograms calculate their scales once in a process. The first group that opens would wait
-        // for that as long as for the recovery of a small log, beside which it is done here.
-        std::thread::spawn(|| LogScale::get(LogScale::DEFAULT_WIDTH));
         let peer_tls = PeerTls::load(&config.peer_tls)?;
         let data_dir = DataDir::claim(&config.storage.data_dir, &config.cluster.name, config.node_id())?;
         restore::refuse_unfinished(&data_dir)?;
