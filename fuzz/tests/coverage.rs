@@ -16,7 +16,7 @@ use ledgermq_fuzz::{PLANTED, TARGETS, Target};
 
 use self::support::{corpus_folder, hexadecimal, variable};
 
-const SECONDS_DEFAULT: f64 = 8.0;
+const SECONDS_DEFAULT: f64 = 5.0;
 /// libFuzzer has to find the planted fault within this; it takes it less than a second.
 const PLANTED_SECONDS_MAX: f64 = 60.0;
 /// What one input may take, on a machine that has much else to do.

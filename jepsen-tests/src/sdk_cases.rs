@@ -68,7 +68,13 @@ pub fn java(name: &'static str, version: &str, classes: &[&str]) -> Made {
     let Some(jars) = installation::jars("java", version)? else { return Ok(None) };
     let path = format!("{}:{}/*", installation::classes("java", &jars, classes)?.display(), jars.display());
     let main = classes.first().context("a class")?;
-    Ok(Some(SdkProgram { name, command: vec!["java".into(), "-cp".into(), path.into(), main.into()] }))
+    Ok(Some(SdkProgram { name, command: java_command(&["-cp", &path, main]) }))
+}
+
+/// These programs are short and run beside a cluster: Java's second compiler would take much and bring nothing.
+fn java_command(arguments: &[&str]) -> Vec<PathBuf> {
+    let java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+    java.iter().chain(arguments).map(PathBuf::from).collect()
 }
 
 /// The client for C++ with what Python puts around it.
@@ -104,7 +110,7 @@ fn command_4(rocketmq_4: &Path, class: &str) -> Result<Vec<PathBuf>> {
     let logs = format!("-Duser.home={}", classes.display());
     // The tools look there for how they are to log, and do not start without.
     let home = format!("-Drocketmq.home.dir={}", installation::folder("java4").display());
-    Ok(vec!["java".into(), logs.into(), home.into(), "-cp".into(), path.into(), class.into()])
+    Ok(java_command(&[&logs, &home, "-cp", &path, class]))
 }
 
 /// `mqadmin`, which takes seconds to start, and therefore runs for all of its commands.
