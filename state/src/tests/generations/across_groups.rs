@@ -347,11 +347,11 @@ impl Several {
     fn finish(&mut self) {
         for _ in 0..400 {
             self.drive();
-            if let Some((&key, &number)) = self.open_sends.iter().next() {
-                if self.send(key, number, false) {
-                    self.open_sends.remove(&key);
-                    self.answered.insert(key, number + 1);
-                }
+            if let Some((&key, &number)) = self.open_sends.iter().next()
+                && self.send(key, number, false)
+            {
+                self.open_sends.remove(&key);
+                self.answered.insert(key, number + 1);
             }
             for group in 0..3 {
                 self.groups[group].replica.pass_ms(10_000);
