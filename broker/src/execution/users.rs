@@ -193,6 +193,8 @@ pub struct FirstAdministrator {
 
 /// By the leader of the home, once. With a super user that is enabled there is nothing to do, whatever his name.
 pub async fn make_first_administrator(home: Weak<HostedGroup>, first: FirstAdministrator) {
+    // Once: to a new receiver every change since the start is news, and the loop would never wait.
+    let Some(mut leadership) = home.upgrade().map(|hosted| hosted.raft_leadership()) else { return };
     let mut is_told = false;
     loop {
         let Some(hosted) = home.upgrade() else { return };
@@ -212,7 +214,6 @@ pub async fn make_first_administrator(home: Weak<HostedGroup>, first: FirstAdmin
                 Err(Ended::NotExecuted(_)) => {}
             }
         }
-        let mut leadership = hosted.raft_leadership();
         drop(hosted);
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },

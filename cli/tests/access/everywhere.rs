@@ -1,8 +1,9 @@
 //! A change of users holds on every node, through failovers and starts; and the command line that makes them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ledgermq::cluster::Member;
+use ledgermq_bench::cost::CostSample;
 use ledgermq_client::{Client, ClientOptions, Message, SendError};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
@@ -110,4 +111,21 @@ async fn a_change_holds_on_every_node_whoever_leads() {
         assert!(deeds.iter().any(|deed| deed.contains(change)), "{change}: {deeds:#?}");
     }
     assert!(!audit.to_string().contains(BOB.secret));
+}
+
+/// Each broker waits for its turn to make the first administrator, and only one ever has it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_nobody_asks_leave_the_processor_alone() {
+    const WATCHED: Duration = Duration::from_secs(3);
+    /// An unoptimised broker takes a fifth of this for its heartbeats, and a loop that never waits twice as much.
+    const CORES_MAX: f64 = 0.5;
+    let cluster = Secured::start().await;
+    let sample = |member| CostSample::take(&[cluster.cluster.pid(member).unwrap()], None).unwrap();
+    let began = Instant::now();
+    let before: Vec<_> = cluster.cluster.members().map(|member| (member, sample(member))).collect();
+    tokio::time::sleep(WATCHED).await;
+    for (member, before) in before {
+        let cores = before.until(&sample(member), 0).cpu_seconds / began.elapsed().as_secs_f64();
+        assert!(cores < CORES_MAX, "{member} takes {cores:.2} cores");
+    }
 }
