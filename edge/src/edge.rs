@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use ledgermq_common::clock::{Clock, UnixMillis};
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::codes::CallFailed;
 use crate::connected::Connected;
 use crate::context::CallContext;
+use crate::errand::Errand;
 use crate::forward::link::Links;
 use crate::group_call::{GroupRequest, GroupResponse, LocalGroups};
 use crate::hold::GroupCaller;
@@ -101,6 +103,11 @@ impl Edge {
         request: &GroupRequest,
     ) -> Result<GroupResponse, CallFailed> {
         self.shared.caller.call(group, context, request, answer_by(context)).await
+    }
+
+    /// Likewise, for what no executor takes.
+    pub async fn reach<E: Errand>(&self, errand: &E, until: Instant) -> Result<E::Answer, CallFailed> {
+        self.shared.caller.reach(errand, until, &AtomicBool::new(false)).await
     }
 
     /// Every group of the cluster, waiting for them to be known.

@@ -1,6 +1,6 @@
 //! Calling a broker group, through an election if need be.
 //!
-//! A request goes to the local executor where this node leads, else to the leader over the peer
+//! A request ([`Errand`]) is carried out here where this node leads, else by the leader over the peer
 //! port. While there is no leader it is held, not failed: SDKs repeat without a pause, so a fast
 //! error burns all their attempts within milliseconds.
 //!
@@ -30,9 +30,8 @@ use tracing::debug;
 
 use crate::codes::CallFailed;
 use crate::context::CallContext;
-use crate::forward::Lane;
+use crate::errand::{Errand, Execution, Failed};
 use crate::forward::link::{LinkError, Links};
-use crate::forward::wire;
 use crate::group_call::{GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted};
 use crate::leaders::LeaderTable;
 use crate::topology::{ClusterView, GroupView, MemberView, Topology};
@@ -43,9 +42,6 @@ const PACE_MS_MAX: u64 = 25;
 const DENIAL_LASTS: Duration = Duration::from_millis(50);
 /// Hints followed in a row without a pause.
 const HOPS_MAX: u32 = 3;
-/// An answer this late makes the leader a suspect. A long poll is always late, so it waits longer.
-const SUSPECT_AFTER: Duration = Duration::from_millis(200);
-const SUSPECT_LONG_POLL_AFTER: Duration = Duration::from_millis(1_000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 /// A node that is busy is not dead.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(1_000);
@@ -71,14 +67,6 @@ struct Denial {
     node: NodeId,
     known: Leadership,
     lapses: Instant,
-}
-
-/// How one attempt ended without an answer for the client.
-enum Attempt {
-    NotExecuted(NotExecuted),
-    Link(LinkError),
-    /// Leadership moved while the answer was awaited.
-    Abandoned,
 }
 
 impl GroupCaller {
@@ -137,12 +125,23 @@ impl GroupCaller {
         until: Instant,
         may_have_executed: &AtomicBool,
     ) -> Result<GroupResponse, CallFailed> {
-        let began = Instant::now();
+        let execution = Execution { group, context, request, local: &*self.local, links: &self.links };
+        self.reach(&execution, until, may_have_executed).await
+    }
+
+    /// Takes an errand to the leader of its group, whoever that is and becomes, until `until`.
+    pub(crate) async fn reach<E: Errand>(
+        &self,
+        errand: &E,
+        until: Instant,
+        may_have_executed: &AtomicBool,
+    ) -> Result<E::Answer, CallFailed> {
+        let (group, began) = (errand.group(), Instant::now());
         let mut denial: Option<Denial> = None;
         let mut hops = 0;
         loop {
             let cluster = self.cluster(until).await?;
-            let Some(view) = cluster.groups.get(group) else {
+            let Some(view) = cluster.groups.get(group).or_else(|| errand.standby()) else {
                 return Err(CallFailed::UnknownGroup { group: group.to_string() });
             };
             // Subscribed before the target is chosen, so that no news is missed between the two.
@@ -157,24 +156,26 @@ impl GroupCaller {
                 continue;
             };
             let attempt = match target {
-                Target::Here => self.here(group, context, request, until).await,
+                Target::Here => {
+                    timeout_at(until, errand.here()).await.map(|answer| answer.map_err(Failed::NotExecuted))
+                }
                 Target::Member(member) => {
                     // Boxed, so that a request at the leader does not carry the room for it.
-                    Box::pin(self.there(view, member, known.term, context, request, until, &mut news)).await
+                    Box::pin(timeout_at(until, self.there(errand, view, member, known.term, &mut news))).await
                 }
             };
             let not_executed = match attempt {
-                None => return Err(gave_up(group, began, true)),
-                Some(Ok(response)) => {
+                Err(_) => return Err(gave_up(group, began, true)),
+                Ok(Ok(response)) => {
                     may_have_executed.store(false, Ordering::Relaxed);
                     return Ok(response);
                 }
-                Some(Err(Attempt::Abandoned)) => {
+                Ok(Err(Failed::Abandoned)) => {
                     may_have_executed.store(true, Ordering::Relaxed);
                     continue;
                 }
-                Some(Err(Attempt::NotExecuted(not_executed))) => not_executed,
-                Some(Err(Attempt::Link(error))) => {
+                Ok(Err(Failed::NotExecuted(not_executed))) => not_executed,
+                Ok(Err(Failed::Link(error))) => {
                     debug!(%group, %node, %error, "forwarding failed");
                     match error {
                         LinkError::Full { .. } => {
@@ -282,55 +283,33 @@ impl GroupCaller {
         }
     }
 
-    /// `None` when time was up.
-    async fn here(
+    async fn there<E: Errand>(
         &self,
-        group: &GroupName,
-        context: &CallContext,
-        request: &GroupRequest,
-        until: Instant,
-    ) -> Option<Result<GroupResponse, Attempt>> {
-        let answer = timeout_at(until, self.local.execute(group, context, request)).await.ok()?;
-        Some(answer.map_err(Attempt::NotExecuted))
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "one attempt of `call`, with all that it knows")]
-    async fn there(
-        &self,
+        errand: &E,
         view: &GroupView,
         member: &MemberView,
         known_term: Term,
-        context: &CallContext,
-        request: &GroupRequest,
-        until: Instant,
         news: &mut News,
-    ) -> Option<Result<GroupResponse, Attempt>> {
-        let (lane, suspect_after) = match request {
-            GroupRequest::Send(_) | GroupRequest::StoreBatch(_) => (Lane::Produce, SUSPECT_AFTER),
-            poll if poll.is_long_poll() => (Lane::Consume, SUSPECT_LONG_POLL_AFTER),
-            _ => (Lane::Consume, SUSPECT_AFTER),
-        };
-        let answer =
-            self.links.call(&member.peer_address, lane, || wire::write_request(&view.name, context, request));
+    ) -> Result<E::Answer, Failed> {
+        let answer = errand.there(member);
         tokio::pin!(answer);
         loop {
             tokio::select! {
                 biased;
-                reply = &mut answer => {
-                    return Some(match reply {
-                        Ok((reply, arrival)) => wire::read_reply(reply, arrival).map_err(Attempt::NotExecuted),
-                        Err(error) => Err(Attempt::Link(error)),
-                    });
-                }
-                () = sleep_until(until) => return None,
+                answer = &mut answer => return answer,
                 () = news.arrives() => {
                     let now_known = self.leaders.get(&view.name);
                     if now_known.term > known_term && now_known.leader.is_some_and(|leader| leader != member.node) {
-                        return Some(Err(Attempt::Abandoned));
+                        break;
                     }
                 }
-                () = tokio::time::sleep(suspect_after) => self.probe(view, Some(member.node)),
+                () = tokio::time::sleep(errand.suspect_after()) => self.probe(view, Some(member.node)),
             }
+        }
+        match errand.grace() {
+            // Even a timeout of zero waits for the timer's next tick.
+            Duration::ZERO => Err(Failed::Abandoned),
+            grace => timeout(grace, answer).await.unwrap_or(Err(Failed::Abandoned)),
         }
     }
 

@@ -24,7 +24,7 @@
 //! | [`topics`], [`topology`] | where groups and topics are |
 //! | [`consumer_groups`] | what a consumer group is like; telling the leaders what a member will read |
 //! | [`clients`], [`connected`] | word of clients for the leaders; noticing that a consumer is gone |
-//! | [`hold`], [`leaders`] | finding the leader and waiting for one |
+//! | [`hold`], [`leaders`], [`errand`] | finding the leader and waiting for one; what is taken to it |
 //! | [`living`] | which nodes live, for clients that are told one address |
 //! | [`forward`] | the way to another node |
 //! | [`transactions`], [`producers`], [`check_back`] | ending transactions; asking producers for the outcome of those left open |
@@ -49,6 +49,7 @@ mod consumer_groups;
 pub mod context;
 mod dead_letters;
 pub mod edge;
+pub mod errand;
 pub mod forward;
 #[doc(hidden)]
 pub mod fuzzing;

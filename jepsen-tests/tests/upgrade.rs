@@ -74,6 +74,30 @@ async fn data_of_the_first_release_reaches_a_node_with_an_empty_disk() -> Result
     bed.passed().await
 }
 
+/// Half-way through an upgrade. Without the old binary all nodes are of this release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_is_moved_between_nodes_of_both_releases_through_either() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let old = released::binary(folder.path())?;
+    let [of_new, of_old, another_old] = NODES;
+    let mut bed = Bed::prepare(|plan| {
+        released::unpack(plan)?;
+        plan.binaries =
+            old.iter().flat_map(|old| [of_old, another_old].map(|member| (member, old.clone()))).collect();
+        Ok(())
+    })
+    .await?;
+    let (group, _) = bed.cluster.group_and_term(1).await?;
+    bed.cluster.transfer(&group, of_new).await?;
+    for asked in [of_new, of_old] {
+        for heir in [of_old, another_old, of_new] {
+            ensure!(bed.cluster.transfer_through(asked, &group, heir).await?, "{asked}: to {heir}");
+            ensure!(!bed.cluster.transfer_through(asked, &group, heir).await?, "{asked}: to {heir} again");
+        }
+    }
+    bed.passed().await
+}
+
 /// From the old binary to the new one and back, node by node, while the unmodified SDK sends and receives.
 /// Without the old binary the nodes are only started again, on its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

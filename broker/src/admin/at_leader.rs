@@ -1,35 +1,42 @@
-//! Requests about a group that only its leader can carry out, and that are about its replicas: any
-//! node takes them and passes them to the leader's peer port.
+//! Requests about the replicas of a group, which only its leader can carry out.
+//!
+//! The edge takes them to the leader as it takes any request ([`Errand`]). Between nodes they are calls of the admin
+//! service and no `GroupOperation`: a leader of the first release knows them only so, and a backup is a stream.
 //!
 //! | Found | Answer |
 //! |---|---|
 //! | no such group, or the node named is no member of it | INVALID_ARGUMENT |
 //! | an election | held until there is a leader, DEADLINE_EXCEEDED when there is none in time |
 //! | ABORTED by the one that was asked: it leads no more | the new leader is asked |
+//! | the one that was asked stands still, and has a successor | likewise, after [`GRACE`] |
 //! | anything else | what the leader said |
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::names::excerpt;
+use ledgermq_common::{GroupName, Term};
+use ledgermq_edge::errand::{Errand, Failed};
+use ledgermq_edge::forward::link::LinkError;
 use ledgermq_edge::group_call::{GroupResponse, NotExecuted};
+use ledgermq_edge::topology::{GroupView, MemberView};
 use ledgermq_proto::admin::admin_client::AdminClient;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::peers::admin_of;
-use super::{refusal_of, status};
+use super::{Cluster, call_failed, refusal_of};
 use crate::config::GroupEntry;
 use crate::execution::{Ended, HostedGroup};
 use crate::process::{ClusterMap, Node};
 
-/// While there is no leader, or the one that was asked leads no more.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// A leader that hands over has a successor before it answers, and only its answer says that it did so.
+const GRACE: Duration = Duration::from_secs(1);
 
 /// Something a leader does about a member of its group, as it is asked for.
-pub trait AtLeader: Clone {
-    type Answer;
+pub trait AtLeader: Clone + Send + Sync {
+    type Answer: Send;
 
     /// The group by its name, and the member if it is about one.
     fn about(&self) -> (&str, Option<u64>);
@@ -37,34 +44,35 @@ pub trait AtLeader: Clone {
     /// Between nodes: the one that is asked must lead and does not pass it on.
     fn only_by_this_node(&mut self) -> &mut bool;
 
-    /// The answer, if `leader` need not be asked for it.
-    fn settled(&self, _leader: u64) -> Option<Self::Answer> {
-        None
-    }
-
-    async fn here(
+    fn here(
         &self,
         node: &Arc<Node>,
         group: &HostedGroup,
         within: Duration,
-    ) -> Result<Self::Answer, Status>;
+    ) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 
-    async fn there(leader: AdminClient<Channel>, request: Request<Self>) -> Result<Self::Answer, Status>;
+    fn there(
+        leader: AdminClient<Channel>,
+        request: Request<Self>,
+    ) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 }
 
 /// By the leader of the group, wherever it is.
 pub async fn carry_out<A: AtLeader>(
     node: &Arc<Node>,
+    cluster: &Cluster,
     mut what: A,
-    within: Duration,
+    deadline: Instant,
 ) -> Result<A::Answer, Status> {
     let (name, member) = what.about();
     let map = node.map();
-    let entry = group(&map, name, member)?;
-    match std::mem::replace(what.only_by_this_node(), true) {
-        true => by_this_node(node, entry, &what, within).await,
-        false => by_leader(node, entry, &what, within).await,
+    let group = map.view_of(group(&map, name, member)?);
+    let was_passed_on = std::mem::replace(what.only_by_this_node(), true);
+    let order = Order { node, group, what, deadline };
+    if was_passed_on {
+        return order.by_this_node().await;
     }
+    cluster.edge.reach(&order, deadline).await.map_err(call_failed)?
 }
 
 /// Returns once this replica is known to lead, and has applied all that was acknowledged.
@@ -98,65 +106,64 @@ fn group<'n>(map: &'n ClusterMap, name: &str, member: Option<u64>) -> Result<&'n
     Ok(entry)
 }
 
-/// `what` is as it is passed on.
-async fn by_leader<A: AtLeader>(
-    node: &Arc<Node>,
-    entry: &GroupEntry,
-    what: &A,
-    within: Duration,
-) -> Result<A::Answer, Status> {
-    let deadline = Instant::now() + within;
-    let late = || Status::deadline_exceeded(format!("{} had no leader in time", entry.name));
-    loop {
-        let outcome = timeout_at(deadline, ask(node, entry, what, deadline)).await;
-        match outcome.map_err(|_| late())? {
-            Some(Err(status)) if status.code() == Code::Aborted => {}
-            Some(outcome) => return outcome,
-            None => {}
-        }
-        timeout_at(deadline, tokio::time::sleep(LOOK_AGAIN)).await.map_err(|_| late())?;
-    }
-}
-
-/// By the replica on this node.
-async fn by_this_node<A: AtLeader>(
-    node: &Arc<Node>,
-    entry: &GroupEntry,
-    what: &A,
-    within: Duration,
-) -> Result<A::Answer, Status> {
-    let hosted = node.hosted_groups().find(|hosted| hosted.id().get() == entry.id);
-    let hosted =
-        hosted.ok_or_else(|| Status::aborted(format!("node {} does not carry {}", node.id(), entry.name)))?;
-    what.here(node, hosted, within).await
-}
-
-/// `None` without a leader that can be reached.
-async fn ask<A: AtLeader>(
-    node: &Arc<Node>,
-    entry: &GroupEntry,
-    what: &A,
+struct Order<'a, A> {
+    node: &'a Arc<Node>,
+    group: GroupView,
+    /// As it is passed on.
+    what: A,
     deadline: Instant,
-) -> Option<Result<A::Answer, Status>> {
-    let seen = status::cluster(node).await;
-    let leader = seen.groups.iter().find(|group| group.id == entry.id)?.leader;
-    if leader == 0 {
-        return None;
+}
+
+impl<A: AtLeader> Order<'_, A> {
+    fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
     }
-    if let Some(answer) = what.settled(leader) {
-        return Some(Ok(answer));
+
+    async fn by_this_node(&self) -> Result<A::Answer, Status> {
+        let Self { node, group, what, .. } = self;
+        let hosted = node.hosted_groups().find(|hosted| hosted.id() == group.id);
+        let not_carried = || Status::aborted(format!("node {} does not carry {}", node.id(), group.name));
+        what.here(node, hosted.ok_or_else(not_carried)?, self.remaining()).await
     }
-    let within = deadline.saturating_duration_since(Instant::now());
-    if leader == node.id().get() {
-        return Some(by_this_node(node, entry, what, within).await);
+}
+
+impl<A: AtLeader> Errand for Order<'_, A> {
+    type Answer = Result<A::Answer, Status>;
+
+    fn group(&self) -> &GroupName {
+        &self.group.name
     }
-    let peer = &node.map().node(leader)?.peer.clone();
-    let leader = admin_of(node, peer).await?;
-    let mut request = Request::new(what.clone());
-    request.set_timeout(within);
-    match A::there(leader, request).await {
-        // It ended meanwhile.
-        Err(status) if status.code() == Code::Unavailable => None,
-        outcome => Some(outcome),
+
+    fn standby(&self) -> Option<&GroupView> {
+        Some(&self.group)
+    }
+
+    fn grace(&self) -> Duration {
+        GRACE
+    }
+
+    async fn here(&self) -> Result<Self::Answer, NotExecuted> {
+        unless_aborted(self.by_this_node().await)
+    }
+
+    async fn there(&self, leader: &MemberView) -> Result<Self::Answer, Failed> {
+        let lost = || Failed::Link(LinkError::Lost { address: leader.peer_address.clone() });
+        let leader = admin_of(self.node, &leader.peer_address).await.ok_or_else(lost)?;
+        let mut request = Request::new(self.what.clone());
+        request.set_timeout(self.remaining());
+        match A::there(leader, request).await {
+            Err(status) if status.code() == Code::Unavailable => Err(lost()),
+            answer => unless_aborted(answer).map_err(Failed::NotExecuted),
+        }
+    }
+}
+
+/// ABORTED names neither a term nor a leader; the edge asks the members for them.
+fn unless_aborted<T>(answer: Result<T, Status>) -> Result<Result<T, Status>, NotExecuted> {
+    match answer {
+        Err(status) if status.code() == Code::Aborted => {
+            Err(NotExecuted::NotLeader { leader: None, term: Term::default() })
+        }
+        answer => Ok(answer),
     }
 }

@@ -26,18 +26,14 @@ use ledgermq_state::RosterNode;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::at_leader::{AtLeader, carry_out, confirm_leadership, not_done};
+use super::at_leader::{AtLeader, confirm_leadership, not_done};
 use super::{rosters, status};
 use crate::execution::HostedGroup;
 use crate::execution::roster::{self, Change, Members};
 use crate::process::Node;
 
-pub async fn plan(
-    node: &Arc<Node>,
-    asked: ChangeMembersRequest,
-    within: Duration,
-) -> Result<MembersPlan, Status> {
-    carry_out(node, ChangeMembersRequest { only_plan: true, ..asked }, within).await
+pub fn only_plan(asked: ChangeMembersRequest) -> ChangeMembersRequest {
+    ChangeMembersRequest { only_plan: true, ..asked }
 }
 
 impl AtLeader for ChangeMembersRequest {

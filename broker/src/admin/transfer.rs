@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use ledgermq_common::NodeId;
 use ledgermq_proto::admin::admin_client::AdminClient;
-use ledgermq_proto::admin::{TransferLeadershipRequest, TransferLeadershipResponse};
+use ledgermq_proto::admin::{NodeStatusRequest, TransferLeadershipRequest, TransferLeadershipResponse};
 use ledgermq_raft_store::group::HandOverError;
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
-use super::at_leader::AtLeader;
+use super::at_leader::{AtLeader, confirm_leadership};
 use crate::execution::HostedGroup;
 use crate::process::Node;
 
@@ -33,10 +33,6 @@ impl AtLeader for TransferLeadershipRequest {
         &mut self.only_by_this_node
     }
 
-    fn settled(&self, leader: u64) -> Option<TransferLeadershipResponse> {
-        (leader == self.node).then_some(TransferLeadershipResponse { from: leader, moved: false })
-    }
-
     async fn here(
         &self,
         _: &Arc<Node>,
@@ -44,6 +40,10 @@ impl AtLeader for TransferLeadershipRequest {
         within: Duration,
     ) -> Result<TransferLeadershipResponse, Status> {
         let from = group.group().node().get();
+        if from == self.node {
+            confirm_leadership(group).await?;
+            return Ok(TransferLeadershipResponse { from, moved: false });
+        }
         group.group().hand_over_to(NodeId(self.node), within).await.map_err(|error| {
             let text = error.to_string();
             match error {
@@ -64,6 +64,17 @@ impl AtLeader for TransferLeadershipRequest {
         mut leader: AdminClient<Channel>,
         request: Request<Self>,
     ) -> Result<TransferLeadershipResponse, Status> {
-        leader.transfer_leadership(request).await.map(tonic::Response::into_inner)
+        let heir = request.get_ref().node;
+        let refused = match leader.transfer_leadership(request).await {
+            Ok(answer) => return Ok(answer.into_inner()),
+            Err(refused) => refused,
+        };
+        // A leader of the first release refuses to be its own heir.
+        if refused.code() == Code::FailedPrecondition
+            && leader.node_status(NodeStatusRequest::default()).await?.into_inner().node == heir
+        {
+            return Ok(TransferLeadershipResponse { from: heir, moved: false });
+        }
+        Err(refused)
     }
 }

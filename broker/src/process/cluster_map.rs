@@ -88,6 +88,11 @@ impl ClusterMap {
         self.groups.iter().find(|group| group.id == id.get())
     }
 
+    /// Also of one that stands by.
+    pub fn view_of(&self, group: &GroupEntry) -> GroupView {
+        view_of(&self.nodes, group)
+    }
+
     pub fn is_member(&self, group: GroupId, node: NodeId) -> bool {
         self.group(group).is_some_and(|group| group.members.contains(&node.get()))
     }

@@ -502,9 +502,18 @@ impl Cluster {
 
     /// Gives leadership to a broker; false if it leads already.
     pub async fn transfer(&mut self, group: &str, heir: Member) -> anyhow::Result<bool> {
-        let Member::Broker(node) = heir else { bail!("{heir} leads nothing") };
         let points = self.serving_brokers()?.join(";");
-        let client = Client::connect(&points, self.options()).await?;
+        self.transfer_at(&points, group, heir).await
+    }
+
+    /// Likewise, and it is `asked` that is told to.
+    pub async fn transfer_through(&self, asked: Member, group: &str, heir: Member) -> anyhow::Result<bool> {
+        self.transfer_at(&self.access_point(asked)?, group, heir).await
+    }
+
+    async fn transfer_at(&self, points: &str, group: &str, heir: Member) -> anyhow::Result<bool> {
+        let Member::Broker(node) = heir else { bail!("{heir} leads nothing") };
+        let client = Client::connect(points, self.options()).await?;
         let request = TransferLeadershipRequest {
             group: group.to_owned(),
             node,

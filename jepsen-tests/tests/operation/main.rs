@@ -3,6 +3,7 @@
 
 mod backups;
 mod groups;
+mod leadership;
 mod nodes;
 
 use std::time::{Duration, Instant};
