@@ -409,8 +409,11 @@ impl Applied {
     }
 
     pub(super) fn drop_expired_unread(&mut self, is_gone: impl Fn(ConsumerGroupId, TopicId) -> bool) {
-        let gone = self.keeping.expired_unread.extract_if(.., |key, _| is_gone(key.0, key.1));
-        self.dirty.extend(gone.map(|(key, _)| RecordKey::ExpiredUnread(key)));
+        self.keeping.expired_unread.retain(|key, _| {
+            let is_gone = is_gone(key.0, key.1);
+            self.dirty.extend(is_gone.then_some(RecordKey::ExpiredUnread(*key)));
+            !is_gone
+        });
     }
 }
 
