@@ -294,9 +294,14 @@ func keepsOrder(servers []string) error {
 	if !sendToEach() || !comes(hasAll) {
 		return fmt.Errorf("before the fault came %v", last)
 	}
+	harness := bufio.NewReader(os.Stdin)
+	fmt.Println("ready")
+	if _, err := harness.ReadString('\n'); err != nil {
+		return err
+	}
 	var isOver atomic.Bool
 	go func() {
-		_, _ = bufio.NewReader(os.Stdin).ReadString('\n')
+		_, _ = harness.ReadString('\n')
 		isOver.Store(true)
 	}()
 	fmt.Println("half")

@@ -1,4 +1,10 @@
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
 import java.util.concurrent.Callable;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.remoting.RPCHook;
@@ -12,6 +18,17 @@ final class Case {
     static RPCHook signed() {
         return new AclClientRPCHook(
             new SessionCredentials(System.getenv("LEDGERMQ_ACCESS_KEY"), System.getenv("LEDGERMQ_SECRET_KEY")));
+    }
+
+    /** Waits for the other programs. What it returns is done when the fault is over. */
+    static Future<String> fault() throws IOException {
+        BufferedReader harness = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        System.out.println("ready");
+        harness.readLine();
+        FutureTask<String> over = new FutureTask<>(harness::readLine);
+        new Thread(over).start();
+        System.out.println("half");
+        return over;
     }
 
     /** Runs it and says what it returned: what is wrong, or null. */

@@ -1,6 +1,3 @@
-import java.io.BufferedReader;
-import java.io.IOException;
-import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.util.Collection;
 import java.util.HashMap;
@@ -10,8 +7,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -212,20 +209,10 @@ final class Remoting {
 
     /** Sends until the harness says that the fault is over. Every send succeeds: the client repeats by itself. */
     private static String sendsThrough(DefaultMQProducer producer, Set<String> sent) throws Exception {
-        AtomicBoolean isOver = new AtomicBoolean();
         producer.setSendMsgTimeout(3_000);
-        Thread waiting = new Thread(() -> {
-            try {
-                new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).readLine();
-            } catch (IOException thrown) {
-                thrown.printStackTrace();
-            }
-            isOver.set(true);
-        });
-        waiting.start();
-        System.out.println("half");
+        Future<String> fault = Case.fault();
         int count = 0;
-        while (!isOver.get()) {
+        while (!fault.isDone()) {
             String body = "through-" + count++;
             producer.send(message(body));
             sent.add(body);

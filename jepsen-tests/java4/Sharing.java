@@ -1,6 +1,4 @@
-import java.io.BufferedReader;
 import java.io.ByteArrayOutputStream;
-import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
@@ -11,8 +9,8 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
@@ -218,18 +216,8 @@ final class Sharing {
         }
         Callable<Boolean> hasAll = () -> order.hasAll(KEYS, next);
         boolean begun = comes(hasAll);
-        AtomicBoolean isOver = new AtomicBoolean();
-        Thread waiting = new Thread(() -> {
-            try {
-                new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).readLine();
-            } catch (java.io.IOException thrown) {
-                System.err.println(thrown);
-            }
-            isOver.set(true);
-        });
-        waiting.start();
-        System.out.println("half");
-        while (!isOver.get()) {
+        Future<String> fault = Case.fault();
+        while (!fault.isDone()) {
             sendToEach();
             Thread.sleep(20);
         }

@@ -81,6 +81,8 @@ async function everyKind() {
 
 /** The client repeats a send by itself, at once and three times, so what fails is sent again here. */
 async function sendsThrough() {
+  console.log('ready');
+  await once(process.stdin, 'data');
   let isOver = false;
   once(process.stdin, 'data').then(() => {
     isOver = true;

@@ -132,6 +132,8 @@ def in_order(servers):
 
     if not comes(has_all):
         return f"of {KEYS * next_number} came {[len(consumer.bodies()) for consumer in consumers]}"
+    print("ready", flush=True)
+    sys.stdin.readline()
     is_over = threading.Event()
     threading.Thread(target=lambda: (sys.stdin.readline(), is_over.set()), daemon=True).start()
     print("half", flush=True)

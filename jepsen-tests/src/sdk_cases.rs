@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | `{"case": …, "fault": null}` | program | as it must be |
 //! | `{"case": …, "fault": …}` | program | what was seen instead |
+//! | `ready` | program, if its last case keeps the cluster busy | it waits for its turn to begin |
+//! | `go` | harness | all programs are ready |
 //! | `half` | program | in its last case, and going on: a leader may be killed, and brokers restarted |
 //! | `over` | harness | all is as before |
 //!
@@ -11,7 +13,7 @@
 //! the command line, for what an administrator does meanwhile, and `LEDGERMQ_ACCESS_KEY` and `LEDGERMQ_SECRET_KEY`
 //! say whose requests all of it makes ([`users`](crate::users)). It runs its cases beside each other where it can,
 //! and ends with status 0 when all of them have had their say. One fault serves all programs, so those that
-//! say `half` first go on with their work until the last has said it or has ended.
+//! come first wait until the last has come as far or has ended.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -164,7 +166,14 @@ impl Drop for Mqadmin {
 pub struct Middle {
     /// Dropped when the program has reached it, or has ended.
     pub ahead: mpsc::Sender<Infallible>,
-    pub is_over: watch::Receiver<bool>,
+    pub fault: watch::Receiver<Fault>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    Far,
+    Near,
+    Over,
 }
 
 impl SdkProgram {
@@ -197,13 +206,18 @@ impl SdkProgram {
             tokio::time::timeout_at(deadline, lines.next_line()).await.with_context(late)??
         {
             println!("{}: {line}", self.name);
-            if line == "half" {
+            let awaited = match line.as_str() {
+                "ready" => Some((Fault::Near, "go\n")),
+                "half" => Some((Fault::Over, "over\n")),
+                _ => None,
+            };
+            if let Some((awaited, word)) = awaited {
                 ahead = None;
-                middle.is_over.wait_for(|is_over| *is_over).await.context("no fault was brought in")?;
+                middle.fault.wait_for(|fault| *fault >= awaited).await.context("no fault was brought in")?;
                 // It has waited for the other programs, however slow they were.
                 deadline = tokio::time::Instant::now() + PROGRAM_WITHIN;
                 // One whose last case has failed meanwhile has ended, and says so itself.
-                let _ = input.write_all(b"over\n").await;
+                let _ = input.write_all(word.as_bytes()).await;
             }
             // SDKs print, too.
             let Ok(Case { case, fault }) = serde_json::from_str(&line) else { continue };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use ledgermq_jepsen_tests::bed::Bed;
 use ledgermq_jepsen_tests::kill::kill_and_restart_leader;
-use ledgermq_jepsen_tests::sdk_cases::{self, Made, Middle, SdkProgram};
+use ledgermq_jepsen_tests::sdk_cases::{self, Fault, Made, Middle, SdkProgram};
 use ledgermq_jepsen_tests::users::{administrator, make_application};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -110,8 +110,8 @@ async fn users_of_every_sdk_get_what_rocketmq_gives_them() -> Result<()> {
         bed.cluster.nameserver_access_points(),
     ];
     let (ahead, mut reached) = mpsc::channel(1);
-    let (over, is_over) = watch::channel(false);
-    let middle = Middle { ahead, is_over };
+    let fault = watch::Sender::new(Fault::Near);
+    let middle = Middle { ahead, fault: fault.subscribe() };
     let mut runs = JoinSet::new();
     for program in programs {
         let (endpoints, middle) = (endpoints.clone(), middle.clone());
@@ -126,7 +126,7 @@ async fn users_of_every_sdk_get_what_rocketmq_gives_them() -> Result<()> {
     for broker in brokers {
         bed.restart(broker).await?;
     }
-    over.send_replace(true);
+    fault.send_replace(Fault::Over);
     let mut faults = Vec::new();
     while let Some(run) = runs.join_next().await {
         faults.extend(run?.unwrap_or_else(|error| vec![format!("{error:#}")]));

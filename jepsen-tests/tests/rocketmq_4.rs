@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ledgermq_cluster::{Member, Remoting};
 use ledgermq_jepsen_tests::bed::Bed;
 use ledgermq_jepsen_tests::kill::kill_leader;
-use ledgermq_jepsen_tests::sdk_cases::{Middle, Mqadmin, go, java_4, node, python_4, rocketmq_4};
+use ledgermq_jepsen_tests::sdk_cases::{Fault, Middle, Mqadmin, go, java_4, node, python_4, rocketmq_4};
 use ledgermq_jepsen_tests::users::{administrator, make_application};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -136,18 +136,19 @@ async fn tools_and_clients_of_rocketmq_4_go_on_whoever_lives() -> Result<()> {
 
     // The first node leads, and is the one that they were told of.
     bed.cluster.transfer("group-1", Member::Broker(1)).await?;
-    let (over, is_over) = watch::channel(false);
+    let fault = watch::Sender::new(Fault::Far);
     let mut clients = JoinSet::new();
     for (number, program) in programs.into_iter().flatten().enumerate() {
         let log = bed.cluster.dir().join(format!("client-{number}.log"));
         let arguments = [servers.clone(), String::new(), String::new()];
         let (ahead, mut reached) = mpsc::channel(1);
-        let middle = Middle { ahead, is_over: is_over.clone() };
+        let middle = Middle { ahead, fault: fault.subscribe() };
         clients.spawn(async move { program.run(&arguments, &log, middle).await });
-        // Nothing is ever sent: it ends where the program is in the middle of its work. The next one starts only
+        // Nothing is ever sent: it ends where the program is ready for the fault. The next one starts only
         // then: a client gives its first send 3 s, with all that a virtual machine does at its start.
         let _ = reached.recv().await;
     }
+    fault.send(Fault::Near).context("the clients have ended")?;
     watch_clients(&mut mqadmin)?;
     let killed = kill_leader(&mut bed).await?;
     ensure!(killed.leader == Member::Broker(1), "{killed:?}");
@@ -160,7 +161,7 @@ async fn tools_and_clients_of_rocketmq_4_go_on_whoever_lives() -> Result<()> {
         }
         ensure!(began.elapsed() < MOVED_WITHIN, "a route names a dead node still: {now:?}");
     }
-    over.send(true).context("the clients have ended")?;
+    fault.send(Fault::Over).context("the clients have ended")?;
     let faults = clients.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
     ensure!(faults.is_empty(), "{faults:#?}");
     let progress = mqadmin.run(&["consumerProgress", "-g", "remoting-java-readers"])?;
