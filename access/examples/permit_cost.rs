@@ -1,4 +1,5 @@
-//! What it costs to know whose a request is and whether he may: `cargo run --release -p ledgermq-access --example cost`.
+//! What it costs to know whose a request is and whether he may:
+//! `cargo run --release -p ledgermq-access --example permit_cost`.
 
 use std::hint::black_box;
 use std::time::Instant;
