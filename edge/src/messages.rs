@@ -48,7 +48,7 @@ pub struct BatchTopic {
 /// queue, neither the queue nor a repeat is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stored {
-    pub place: Place,
+    pub place: StoredAs,
     /// It was stored before; this is where.
     pub is_repeat: bool,
     /// Where it lies in the log. Told of a message in a queue that its producer has chosen.
@@ -56,7 +56,7 @@ pub struct Stored {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum StoredAs {
     Queue {
         queue: Option<QueueId>,
         offset: QueueOffset,

@@ -25,7 +25,9 @@ use ledgermq_proto::rocketmq as pb;
 use ledgermq_proto::rocketmq::offset_option::{OffsetType, Policy};
 use md5::{Digest as _, Md5};
 
-use crate::group_call::{DeadLetterOrigin, Delivered, DeliveryLease, LiteAction, LiteStart, Place, Stored};
+use crate::group_call::{
+    DeadLetterOrigin, Delivered, DeliveryLease, LiteAction, LiteStart, Stored, StoredAs,
+};
 use crate::tags;
 
 /// RocketMQ's property with a delay level instead of a delivery time.
@@ -148,12 +150,12 @@ pub(crate) fn write_sent(message: &Message) -> pb::Message {
 pub fn send_result(stored: Stored, message_id: String) -> pb::SendResultEntry {
     let mut entry = pb::SendResultEntry { status: Some(ok()), message_id, ..pb::SendResultEntry::default() };
     let offset = match stored.place {
-        Place::Queue { offset, .. } => offset.get(),
-        Place::Half(transaction) => {
+        StoredAs::Queue { offset, .. } => offset.get(),
+        StoredAs::Half(transaction) => {
             entry.transaction_id = transaction.encode();
             transaction.half.get()
         }
-        Place::Delayed(handle) => {
+        StoredAs::Delayed(handle) => {
             entry.recall_handle = handle.encode();
             0
         }

@@ -7,7 +7,7 @@ use ledgermq_common::limits::SEND_BATCH_MESSAGES_MAX;
 use ledgermq_common::message::Message;
 use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Place, Refused, Stored};
+use ledgermq_edge::group_call::{Refused, Stored, StoredAs};
 use ledgermq_edge::protobuf::{ok, read_sent, send_result};
 use ledgermq_edge::send_gate::Admitted;
 use ledgermq_edge::transactions::{Decision, DecisionSource, EndTransaction};
@@ -78,7 +78,7 @@ impl Front {
                 is_repeat: stored.is_repeat,
                 ..StoredPlace::default()
             };
-            if let Place::Queue { queue, offset } = stored.place {
+            if let StoredAs::Queue { queue, offset } = stored.place {
                 (place.queue, place.queue_offset) = (queue.unwrap_or_default().get(), offset.get());
             }
             place

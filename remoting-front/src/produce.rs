@@ -21,7 +21,7 @@ use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::names::{TRACE_TOPIC, excerpt};
 use ledgermq_common::{GroupName, QueueId, TopicName, features};
 use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Place, Refused, Stored};
+use ledgermq_edge::group_call::{Code, Refused, Stored, StoredAs};
 use ledgermq_edge::send_gate::Admitted;
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::codes::{request, response};
@@ -89,7 +89,7 @@ pub async fn send(
     let mut finish = |request: &Frame, send: Checked| {
         let stored = outcomes.next().expect("an outcome for each send that was checked")?;
         send.admitted.stored();
-        if stored.iter().any(|stored| matches!(stored.place, Place::Half(_))) {
+        if stored.iter().any(|stored| matches!(stored.place, StoredAs::Half(_))) {
             front.has_halves(&send.topic);
         }
         let answer = answer(host, (group, &send.topic), send.queue, &stored);
@@ -263,18 +263,18 @@ fn answer(
     let mut ids = String::with_capacity(stored.len() * ID_BYTES);
     for stored in stored {
         let at = match stored.place {
-            Place::Queue { .. } => stored.physical.unwrap_or_default(),
-            Place::Half(transaction) => transaction.half,
-            Place::Delayed(handle) => handle.physical,
+            StoredAs::Queue { .. } => stored.physical.unwrap_or_default(),
+            StoredAs::Half(transaction) => transaction.half,
+            StoredAs::Delayed(handle) => handle.physical,
         };
         write!(ids, "{},", OffsetId { store_host, physical_offset: physical(at) }).expect("a String grows");
     }
     ids.pop();
     let first = stored.first().map(|stored| stored.place);
     let (queue, offset) = match first {
-        Some(Place::Queue { queue, offset }) => (queue.unwrap_or(asked), offset.get()),
-        Some(Place::Half(transaction)) => (asked, u64::from(transaction.topic_id)),
-        Some(Place::Delayed(_)) | None => (asked, 0),
+        Some(StoredAs::Queue { queue, offset }) => (queue.unwrap_or(asked), offset.get()),
+        Some(StoredAs::Half(transaction)) => (asked, u64::from(transaction.topic_id)),
+        Some(StoredAs::Delayed(_)) | None => (asked, 0),
     };
     SendAnswer {
         message_id: ids,
@@ -283,11 +283,11 @@ fn answer(
         region: Some(REGION.to_owned()),
         trace_on: Some(true),
         transaction_id: match first {
-            Some(Place::Half(transaction)) => Some(transaction.encode()),
+            Some(StoredAs::Half(transaction)) => Some(transaction.encode()),
             _ => None,
         },
         recall_handle: match first {
-            Some(Place::Delayed(timer)) => Some(recall::handle(topic.as_str(), group.as_str(), timer)),
+            Some(StoredAs::Delayed(timer)) => Some(recall::handle(topic.as_str(), group.as_str(), timer)),
             _ => None,
         },
         ..SendAnswer::default()

@@ -197,7 +197,7 @@ impl Leader {
         }
         let answered = self.oracle.answered();
         let answer = self.executor.execute(self.hosted.name(), context, request).await;
-        if only_tells(request) && !matches!(answer, Err(_) | Ok(GroupResponse::Refused(_))) {
+        if is_read_only(request) && !matches!(answer, Err(_) | Ok(GroupResponse::Refused(_))) {
             let applied = self.hosted.group().status().applied.map_or(0, |index| index.get() + 1);
             self.oracle.read_served(self.node, applied, answered);
         }
@@ -235,7 +235,7 @@ impl Records for Kept {
 }
 
 /// Whether nothing is written for the answer.
-fn only_tells(request: &GroupRequest) -> bool {
+fn is_read_only(request: &GroupRequest) -> bool {
     match request {
         GroupRequest::Offset(OffsetRequest { query, .. }) => !matches!(query, OffsetQuery::Update(_)),
         GroupRequest::ListTopics | GroupRequest::ShowTopic(_) => true,

@@ -190,8 +190,8 @@ async fn execute(
     request: &GroupRequest,
 ) -> Result<GroupResponse, Ended> {
     hosted.leader_ready(context).await?;
-    let is_told = only_tells(request);
-    if is_told {
+    let is_read = is_read_only(request);
+    if is_read {
         Box::pin(offsets::barrier(hosted)).await?;
     }
     if is_sign_of_life(request) {
@@ -206,7 +206,7 @@ async fn execute(
     match answer {
         // What a request names may have been made by a leader that this one has not heard of yet. One that
         // still leads has applied it after the barrier, and a refused request changed nothing.
-        Err(Ended::Refused(refused)) if !is_told && may_be_outdated(request, refused.code) => {
+        Err(Ended::Refused(refused)) if !is_read && may_be_outdated(request, refused.code) => {
             Box::pin(offsets::barrier(hosted)).await?;
             Box::pin(carry_out(hosted, context, request)).await
         }
@@ -266,7 +266,7 @@ async fn carry_out(
 /// replaced, and has not heard of it yet would tell what was true before.
 ///
 /// Every request is named, so that a new one cannot be forgotten here.
-fn only_tells(request: &GroupRequest) -> bool {
+fn is_read_only(request: &GroupRequest) -> bool {
     match request {
         GroupRequest::DescribeTopic(_)
         | GroupRequest::ListTopics
@@ -274,7 +274,7 @@ fn only_tells(request: &GroupRequest) -> bool {
         | GroupRequest::DescribeConsumerGroup(_)
         | GroupRequest::ListTransactions(_)
         | GroupRequest::ShowTransaction(_) => true,
-        GroupRequest::Operation(operation) => operations::only_tells(operation),
+        GroupRequest::Operation(operation) => operations::is_read_only(operation),
         // These ask for the barrier themselves, when they are about to tell what they did not write.
         GroupRequest::Pull(_) | GroupRequest::Offset(_) | GroupRequest::Remoting(_) => false,
         // What these wait for is judged by an entry before it counts.

@@ -54,7 +54,7 @@ const BACKOFF_MULTIPLIER_THOUSANDTHS_MAX: u32 = 100_000;
 
 /// Whether the answer is what the state says, with nothing written. Every operation is named, so that a
 /// new one cannot be forgotten here.
-pub fn only_tells(operation: &wire::GroupOperation) -> bool {
+pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
     let Some(operation) = &operation.operation else { return false };
     match operation {
         Operation::ShowConsumerGroup(_)

@@ -37,7 +37,7 @@ use ledgermq_edge::carriers::REPEATS_ONLY;
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::{
-    Code, GroupResponse, NotExecuted, Place, Refused, SendRequest, StoreBatch, Stored,
+    Code, GroupResponse, NotExecuted, Refused, SendRequest, StoreBatch, Stored, StoredAs,
 };
 use ledgermq_edge::validate;
 use ledgermq_state::{
@@ -306,7 +306,7 @@ fn in_queue(hosted: &HostedGroup, sent: &Sent<'_>, at: StoredAt) -> Stored {
     // Others do not ask for it, and it is one more look into the queue.
     let is_told = sent.message.queue.is_some() && sent.message.message_type == MessageType::Normal;
     let entry = is_told.then(|| hosted.state.locate(sent.target.topic.id, at.queue, at.offset)).flatten();
-    let place = Place::Queue { queue: Some(at.queue), offset: at.offset };
+    let place = StoredAs::Queue { queue: Some(at.queue), offset: at.offset };
     Stored { place, is_repeat: at.repeated, physical: entry.map(|entry| entry.physical) }
 }
 

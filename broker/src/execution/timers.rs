@@ -25,7 +25,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::Message;
 use ledgermq_common::recall_handle::RecallHandle;
 use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, GroupResponse, Place, Recall, Refused, Stored};
+use ledgermq_edge::group_call::{Code, GroupResponse, Recall, Refused, Stored, StoredAs};
 use ledgermq_edge::validate;
 use ledgermq_state::{
     Answer, Command, FIRED_PER_ENTRY_MAX, FireTimers, IndexEntry, Placed, RecallOutcome, RecallTimer, Record,
@@ -64,7 +64,7 @@ pub(super) fn stored(
     hosted.timers_changed.notify_one();
     let places = messages.iter().zip(scheduled).map(|(&(deliver_at, _), at)| {
         let place = match at.placed {
-            Placed::Visible { queue, offset } => Place::Queue { queue: Some(queue), offset },
+            Placed::Visible { queue, offset } => StoredAs::Queue { queue: Some(queue), offset },
             Placed::Pending { physical } => {
                 // A repeat may name another time; the first one counts.
                 let place = hosted.state.timer_place(physical);
@@ -72,7 +72,7 @@ pub(super) fn stored(
                 let deliver_at =
                     first.and_then(|stored| stored.properties.deliver_at_ms).map_or(deliver_at, UnixMillis);
                 let (group, topic_id) = (hosted.id, topic.get());
-                Place::Delayed(RecallHandle { group, topic_id, deliver_at, physical })
+                StoredAs::Delayed(RecallHandle { group, topic_id, deliver_at, physical })
             }
         };
         Stored { place, is_repeat: at.repeated, physical: None }

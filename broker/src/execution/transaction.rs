@@ -13,7 +13,7 @@ use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_common::{QueueId, TopicName};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Delivered, GroupResponse, Place, Refused, Stored};
+use ledgermq_edge::group_call::{Code, Delivered, GroupResponse, Refused, Stored, StoredAs};
 use ledgermq_edge::protobuf::write_shown;
 use ledgermq_edge::transactions::{self as asked, ProducerHash};
 use ledgermq_proto::admin as wire;
@@ -58,7 +58,7 @@ pub(super) fn stored(
     let stored = sent.iter().zip(halves).map(|(sent, at)| {
         let message = MessageIdHash::of(sent.message.id.as_bytes());
         let transaction = hosted.state.transaction_id(topic, at.transaction, message);
-        Stored { place: Place::Half(transaction), is_repeat: at.repeated, physical: None }
+        Stored { place: StoredAs::Half(transaction), is_repeat: at.repeated, physical: None }
     });
     stored.collect()
 }

@@ -42,7 +42,7 @@ mod tests {
     use ledgermq_common::{QueueId, QueueOffset, TopicName};
 
     use super::*;
-    use crate::group_call::{Place, SendRequest, Stored};
+    use crate::group_call::{SendRequest, Stored, StoredAs};
 
     #[tokio::test(start_paused = true)]
     async fn a_request_and_its_answer_arrive_as_they_were_sent_and_other_bytes_do_not() {
@@ -55,7 +55,7 @@ mod tests {
         let frame = write_request(&group, &context, &send);
         assert_eq!(read_request(&frame), Ok((group, context, send.clone())));
 
-        let place = Place::Queue { queue: Some(QueueId(1)), offset: QueueOffset(7) };
+        let place = StoredAs::Queue { queue: Some(QueueId(1)), offset: QueueOffset(7) };
         let stored = GroupResponse::Stored(vec![Stored { place, is_repeat: true, physical: None }]);
         assert_eq!(read_answer(&write_answer(send, Ok(stored.clone()))), Ok(stored));
 

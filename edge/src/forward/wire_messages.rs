@@ -24,7 +24,7 @@ use super::wire::{consumer_group, topic};
 use crate::codes::topic_not_found;
 use crate::group_call::{
     Ack, AckEntry, BatchTopic, ChangeInvisible, Code, Delivered, GiveUp, GivenUp, LiteAction, LiteStart,
-    Place, Recall, Refused, SendRequest, StoreBatch, Stored,
+    Recall, Refused, SendRequest, StoreBatch, Stored, StoredAs,
 };
 use crate::protobuf::{self, duration, ok, read_duration_ms, read_sent, resource, write_sent};
 use crate::validate;
@@ -88,13 +88,13 @@ pub(super) fn read_stored(response: SendMessageResponse, places: Vec<StoredPlace
         let is_repeat = place.is_some_and(|place| place.is_repeat);
         let physical = place.and_then(|place| place.physical);
         let place = if let Ok(transaction) = TransactionId::parse(&entry.transaction_id) {
-            Place::Half(transaction)
+            StoredAs::Half(transaction)
         } else if let Ok(handle) = RecallHandle::parse(&entry.recall_handle) {
-            Place::Delayed(handle)
+            StoredAs::Delayed(handle)
         } else if let Some(stored) = place {
             stored.place
         } else {
-            Place::Queue { queue: None, offset: QueueOffset(u64::try_from(entry.offset).unwrap_or(0)) }
+            StoredAs::Queue { queue: None, offset: QueueOffset(u64::try_from(entry.offset).unwrap_or(0)) }
         };
         Stored { place, is_repeat, physical }
     };
@@ -105,8 +105,8 @@ pub(super) fn read_stored(response: SendMessageResponse, places: Vec<StoredPlace
 pub(super) fn write_places(stored: &[Stored]) -> Vec<StoredPlace> {
     let place = |stored: &Stored| {
         let (queue, offset) = match stored.place {
-            Place::Queue { queue, offset } => (queue.unwrap_or_default(), offset),
-            Place::Half(_) | Place::Delayed(_) => Default::default(),
+            StoredAs::Queue { queue, offset } => (queue.unwrap_or_default(), offset),
+            StoredAs::Half(_) | StoredAs::Delayed(_) => Default::default(),
         };
         StoredPlace {
             queue: queue.get(),
@@ -121,7 +121,7 @@ pub(super) fn write_places(stored: &[Stored]) -> Vec<StoredPlace> {
 pub(super) fn read_place(place: StoredPlace) -> Stored {
     let (queue, offset) = (Some(QueueId(place.queue)), QueueOffset(place.queue_offset));
     let physical = place.physical_offset.map(PhysicalOffset);
-    Stored { place: Place::Queue { queue, offset }, is_repeat: place.is_repeat, physical }
+    Stored { place: StoredAs::Queue { queue, offset }, is_repeat: place.is_repeat, physical }
 }
 
 pub(super) fn write_batch(batch: &StoreBatch) -> pb::StoreBatch {
@@ -334,7 +334,7 @@ mod tests {
     fn an_answer_has_what_an_older_node_passes_on_to_its_client() {
         let topic = TopicName::parse("t").expect("a name");
         let message = Message::new(topic, "id".to_owned(), "body".into());
-        let place = Place::Queue { queue: Some(QueueId(1)), offset: QueueOffset(5) };
+        let place = StoredAs::Queue { queue: Some(QueueId(1)), offset: QueueOffset(5) };
         let sent = write_stored(vec![Stored { place, is_repeat: false, physical: None }], &[message]);
         assert_eq!((sent.entries[0].message_id.as_str(), sent.entries[0].offset), ("id", 5));
         assert_eq!(sent.entries[0].status, Some(ok()));

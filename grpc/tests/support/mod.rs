@@ -21,7 +21,7 @@ use ledgermq_edge::context::CallContext;
 use ledgermq_edge::forward::server::forward_service;
 use ledgermq_edge::group_call::{
     ConsumerGroupDescription, Delivered, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted,
-    Place, Received, Stored, TopicDescription,
+    Received, Stored, StoredAs, TopicDescription,
 };
 use ledgermq_edge::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
@@ -184,7 +184,7 @@ impl Member {
             if offset == next {
                 self.agreed.bodies.lock().push(message.clone());
             }
-            let place = Place::Queue { queue: Some(QueueId(0)), offset: QueueOffset(offset) };
+            let place = StoredAs::Queue { queue: Some(QueueId(0)), offset: QueueOffset(offset) };
             Stored { place, is_repeat: offset < next, physical: None }
         };
         let places = messages.iter().map(store).collect();

@@ -1,7 +1,7 @@
 //! Delayed messages: sent, sent again, and recalled before their time, at it, and behind it.
 
 use ledgermq_common::message::{Message, MessageProperties};
-use ledgermq_edge::group_call::{Place as StoredPlace, Recall, Stored};
+use ledgermq_edge::group_call::{Recall, Stored, StoredAs};
 
 use super::sending::{message_to, topic_named};
 use super::*;
@@ -23,7 +23,7 @@ impl Client {
         let message = Message { properties, ..message_to(Book::Reminders, id, body) };
         let Some(at) = self.schedule(&message).await else { return };
         let place = match at.place {
-            StoredPlace::Queue { queue, offset } => queue.map(|queue| (queue, offset)),
+            StoredAs::Queue { queue, offset } => queue.map(|queue| (queue, offset)),
             _ => None,
         };
         self.oracle.delayed_answered(&self.who, id, place);
@@ -36,7 +36,7 @@ impl Client {
                     .violate(format_args!("{}: {id} was answered {at:?} and then {again:?}", self.who));
             }
         }
-        let StoredPlace::Delayed(handle) = at.place else { return };
+        let StoredAs::Delayed(handle) = at.place else { return };
         if !self.random.random_bool(RECALL_SHARE) {
             return;
         }

@@ -5,7 +5,7 @@
 use rand::seq::IndexedRandom as _;
 
 use ledgermq_common::message::{Message, MessageProperties, MessageType};
-use ledgermq_edge::group_call::{BatchTopic, CreateTopic, Place as StoredPlace, SendRequest, StoreBatch};
+use ledgermq_edge::group_call::{BatchTopic, CreateTopic, SendRequest, StoreBatch, StoredAs};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{GroupOperationResult, GroupQueues, GrowTopic};
@@ -202,7 +202,7 @@ impl Client {
             };
             match self.ask_leader(&request).await {
                 Ok(GroupResponse::Stored(stored)) if stored.len() == 1 => {
-                    let StoredPlace::Queue { queue, offset } = stored[0].place else { continue };
+                    let StoredAs::Queue { queue, offset } = stored[0].place else { continue };
                     self.oracle.step_stored(&self.who, step, queue, offset);
                     return;
                 }

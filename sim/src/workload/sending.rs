@@ -156,7 +156,7 @@ impl Client {
 pub(super) fn places_of(answer: &GroupResponse) -> Option<Vec<At>> {
     let GroupResponse::Stored(stored) = answer else { return None };
     let place = |stored: &Stored| match stored.place {
-        edge::Place::Queue { queue: Some(queue), offset } => {
+        edge::StoredAs::Queue { queue: Some(queue), offset } => {
             let Stored { is_repeat, physical, .. } = *stored;
             Some(At { place: (queue, offset), is_repeat, physical })
         }

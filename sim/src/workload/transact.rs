@@ -2,7 +2,7 @@
 //! are over. Somebody is asked about those, as producers of the topic are, and mostly knows nothing.
 
 use ledgermq_common::transaction_id::TransactionId;
-use ledgermq_edge::group_call::{Place as StoredPlace, Refused, Stored};
+use ledgermq_edge::group_call::{Refused, Stored, StoredAs};
 use ledgermq_edge::transactions::{
     self as asked, AskedTransaction, AwaitTransactionChecks, DecisionSource, EndTransaction, ProducerHash,
     TransactionCheck,
@@ -30,9 +30,9 @@ impl Client {
         loop {
             match self.send_once(&message).await {
                 Ok(GroupResponse::Stored(stored))
-                    if matches!(stored[..], [Stored { place: StoredPlace::Half(_), .. }]) =>
+                    if matches!(stored[..], [Stored { place: StoredAs::Half(_), .. }]) =>
                 {
-                    let StoredPlace::Half(transaction) = stored[0].place else { continue };
+                    let StoredAs::Half(transaction) = stored[0].place else { continue };
                     self.oracle.half_answered(&self.who, id, transaction.half);
                     return Open { id: id.to_owned(), body: body.clone(), transaction };
                 }
