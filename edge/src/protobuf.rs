@@ -173,6 +173,7 @@ pub fn write_shown(mut delivered: Delivered) -> pb::Message {
 /// A message for another node, whole.
 pub(crate) fn write_delivered(delivered: Delivered) -> pb::Message {
     let Delivered { message, offset, lease, transaction, dead_letter, .. } = delivered;
+    // Not stored: every send would pay for it, also of messages that only clients of RocketMQ 4 ever read.
     let checksum = delivered.body_md5.unwrap_or_else(|| md5_upper_hex(&message.body));
     let mut properties = message.properties;
     if let Some(group) = &properties.message_group {

@@ -99,7 +99,8 @@ impl Record<'_> {
         properties::encoded_len(self.properties, self.deliver_at_ms)
     }
 
-    /// The one place where a body is copied between the request and the disk.
+    /// The body is copied here because an entry is one piece of memory, for the log and for every follower. Only a
+    /// small entry is copied once more on its way to the disk (`raft-store/src/writer/batch.rs`).
     pub(crate) fn put(&self, out: &mut BytesMut, topic: TopicId) {
         let start = out.len();
         let properties_bytes = self.properties_bytes();
