@@ -4,7 +4,6 @@
 //! announcements, shutdown. What a request changes is applied by `ledgermq_state`, on every replica alike.
 
 mod admin;
-pub mod config;
 pub mod defects;
 pub mod execution;
 mod http;
@@ -12,4 +11,5 @@ pub mod metrics;
 pub mod process;
 
 pub use config::BrokerConfig;
+pub use ledgermq_broker_config as config;
 pub use process::{Broker, BrokerAddrs, RunError, Stage, StartError, run};

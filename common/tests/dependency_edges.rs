@@ -40,8 +40,13 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
             ],
         ),
         (
+            "ledgermq-broker-config",
+            &["ledgermq-common", "ledgermq-peers", "ledgermq-state", "ledgermq-edge", "ledgermq-grpc"],
+        ),
+        (
             "ledgermq-broker",
             &[
+                "ledgermq-broker-config",
                 "ledgermq-backup",
                 "ledgermq-access",
                 "ledgermq-common",
@@ -86,7 +91,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "ledgermq-common",
                 "ledgermq-proto",
                 "ledgermq-client",
-                "ledgermq-broker",
+                "ledgermq-broker-config",
                 "ledgermq-nameserver",
                 "ledgermq-faultfs",
                 "ledgermq-faultnet",
@@ -156,7 +161,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "ledgermq-state",
                 "ledgermq-edge",
                 "ledgermq-grpc",
-                "ledgermq-broker",
+                "ledgermq-broker-config",
                 "ledgermq-nameserver",
             ],
         ),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ledgermq_broker::BrokerConfig;
+use ledgermq_broker_config::BrokerConfig;
 use ledgermq_common::config::load_text;
 use ledgermq_filter::Expression;
 use ledgermq_nameserver::NameserverConfig;

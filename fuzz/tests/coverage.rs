@@ -26,7 +26,7 @@ const MEMORY_MIB_MAX: u64 = 1024;
 
 /// Half of what the corpus of the smallest target reaches. Without instrumentation it is none.
 const EDGES_MIN: u64 = 75;
-/// Half of what the corpus of this one reaches, nearly all of it in the crate of the broker: also a
+/// Half of what the corpus of this one reaches, nearly all of it in the crate of the state: also a
 /// crate that lost its instrumentation is noticed.
 const STATE_SNAPSHOT_EDGES_MIN: u64 = 3000;
 

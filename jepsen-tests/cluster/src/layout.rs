@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use ledgermq_broker::BrokerConfig;
-use ledgermq_broker::config::{AccessMode, GroupEntry, NodeEntry};
+use ledgermq_broker_config::BrokerConfig;
+use ledgermq_broker_config::{AccessMode, GroupEntry, NodeEntry};
 use ledgermq_client::Credentials;
 use ledgermq_nameserver::NameserverConfig;
 use serde::Serialize;

@@ -42,7 +42,7 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 2] = [include_str!("config.rs"), settings::SOURCE];
+pub const SOURCES: [&str; 2] = [include_str!("lib.rs"), settings::SOURCE];
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
