@@ -161,7 +161,7 @@ impl Edge {
 }
 
 /// The latest moment for an answer that must still reach the client.
-pub(crate) fn answer_by(context: &CallContext) -> Instant {
+pub fn answer_by(context: &CallContext) -> Instant {
     let margin = Duration::from_millis(DEADLINE_MARGIN_MS);
     context.deadline.checked_sub(margin).unwrap_or(context.deadline)
 }

@@ -38,7 +38,7 @@ pub async fn add(
             excerpt(&asked.group)
         )));
     }
-    let answer = carry_out(node, cluster, asked.clone(), context.deadline).await?;
+    let answer = carry_out(node, cluster, asked.clone(), context).await?;
     if !asked.only_by_this_node {
         consumer_groups::copy_settings(cluster, context, &cluster.group(&asked.group)?).await?;
     }

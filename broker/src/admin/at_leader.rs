@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, Term};
+use ledgermq_edge::context::CallContext;
+use ledgermq_edge::edge::answer_by;
 use ledgermq_edge::errand::{Errand, Failed};
 use ledgermq_edge::forward::link::LinkError;
 use ledgermq_edge::group_call::{GroupResponse, NotExecuted};
@@ -62,12 +64,14 @@ pub async fn carry_out<A: AtLeader>(
     node: &Arc<Node>,
     cluster: &Cluster,
     mut what: A,
-    deadline: Instant,
+    context: &CallContext,
 ) -> Result<A::Answer, Status> {
     let (name, member) = what.about();
     let map = node.map();
     let group = map.view_of(group(&map, name, member)?);
     let was_passed_on = std::mem::replace(what.only_by_this_node(), true);
+    // Early enough for the operator to hear why it was not done. A node that passed it on has seen to that.
+    let deadline = if was_passed_on { context.deadline } else { answer_by(context) };
     let order = Order { node, group, what, deadline };
     if was_passed_on {
         return order.by_this_node().await;
@@ -147,12 +151,16 @@ impl<A: AtLeader> Errand for Order<'_, A> {
     }
 
     async fn there(&self, leader: &MemberView) -> Result<Self::Answer, Failed> {
-        let lost = || Failed::Link(LinkError::Lost { address: leader.peer_address.clone() });
-        let leader = admin_of(self.node, &leader.peer_address).await.ok_or_else(lost)?;
+        let address = leader.peer_address.clone();
+        let Some(leader) = admin_of(self.node, &address).await else {
+            return Err(Failed::Link(LinkError::Connect { address, reason: "nobody is there".to_owned() }));
+        };
         let mut request = Request::new(self.what.clone());
         request.set_timeout(self.remaining());
         match A::there(leader, request).await {
-            Err(status) if status.code() == Code::Unavailable => Err(lost()),
+            Err(status) if status.code() == Code::Unavailable => {
+                Err(Failed::Link(LinkError::Lost { address }))
+            }
             answer => unless_aborted(answer).map_err(Failed::NotExecuted),
         }
     }

@@ -166,7 +166,7 @@ macro_rules! calls {
             ) -> Result<Response<backup::Pieces>, Status> {
                 let (opened, asked) = self.open(request).await?;
                 let deed = audit::in_words("read_backup", &asked);
-                let pieces = at_leader::carry_out(&self.node, &self.cluster, asked, opened.deadline).await?;
+                let pieces = at_leader::carry_out(&self.node, &self.cluster, asked, &opened).await?;
                 audit::note(&self.cluster, &opened, deed).await;
                 Ok(Response::new(pieces))
             }
@@ -245,15 +245,15 @@ calls! {
     node_status(NodeStatusRequest) -> NodeStatusResponse looks
         |it, _context, asked| status::of_node(&it.node, asked.with_state_digest);
     transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse changes
-        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context.deadline);
+        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context);
     upgrade_group(UpgradeGroupRequest) -> UpgradeGroupResponse changes
-        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context.deadline);
+        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context);
     rejoin_replica(RejoinReplicaRequest) -> RejoinReplicaResponse changes
-        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context.deadline);
+        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context);
     change_members(ChangeMembersRequest) -> MembersPlan changes
-        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context.deadline);
+        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, asked, context);
     plan_members(ChangeMembersRequest) -> MembersPlan looks
-        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, members::only_plan(asked), context.deadline);
+        |it, context, asked| at_leader::carry_out(&it.node, &it.cluster, members::only_plan(asked), context);
     add_group(AddGroupRequest) -> AddGroupResponse changes
         |it, context, asked| add_group::add(&it.node, &it.cluster, context, asked);
     exchange_rosters(Rosters) -> Rosters looks

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::client::{Receive, code, id, message};
 use crate::support::{Client, Cluster, Node, PATIENCE};
+use crate::transactions::admin;
+use ledgermq_proto::admin::TransferLeadershipRequest;
 use ledgermq_proto::rocketmq::{Code, SendMessageResponse};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -242,4 +244,23 @@ fn a_follower_that_hears_of_no_leader_is_not_ready() {
         let (status, reasons) = cluster.nodes[left].http("/readyz");
         (status == 503 && reasons.contains("has no leader")).then_some(())
     });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_hears_in_time_that_a_group_has_no_leader() {
+    let mut cluster = start().await;
+    let (leader, left) = roles(&mut cluster).await;
+    let cluster = blocking(cluster, move |cluster| {
+        cluster.nodes[3 - leader - left].kill();
+        cluster.nodes[leader].kill();
+    })
+    .await;
+    let node = cluster.nodes[left].config.node.id;
+    let asked = TransferLeadershipRequest { group: "g".to_owned(), node, ..Default::default() };
+    let mut request = tonic::Request::new(asked);
+    request.set_timeout(Duration::from_secs(2));
+    let failed = admin(&cluster, left).await.transfer_leadership(request).await.expect_err("nobody leads");
+    assert_eq!(failed.code(), tonic::Code::DeadlineExceeded, "{failed}");
+    assert!(failed.message().contains("group g had no reachable leader"), "{failed}");
+    stop(cluster).await;
 }
