@@ -21,6 +21,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use ledgermq_harness::JAVA_FLAGS;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -73,10 +74,8 @@ pub fn java(name: &'static str, version: &str, classes: &[&str]) -> Made {
     Ok(Some(SdkProgram { name, command: java_command(&["-cp", &path, main]) }))
 }
 
-/// These programs are short and run beside a cluster: Java's second compiler would take much and bring nothing.
 fn java_command(arguments: &[&str]) -> Vec<PathBuf> {
-    let java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
-    java.iter().chain(arguments).map(PathBuf::from).collect()
+    ["java"].iter().chain(&JAVA_FLAGS).chain(arguments).map(PathBuf::from).collect()
 }
 
 /// The client for C++ with what Python puts around it.

@@ -197,7 +197,7 @@ impl Leader {
         }
         let answered = self.oracle.answered();
         let answer = self.executor.execute(self.hosted.name(), context, request).await;
-        if is_read_only(request) && !matches!(answer, Err(_) | Ok(GroupResponse::Refused(_))) {
+        if must_be_current(request) && !matches!(answer, Err(_) | Ok(GroupResponse::Refused(_))) {
             let applied = self.hosted.group().status().applied.map_or(0, |index| index.get() + 1);
             self.oracle.read_served(self.node, applied, answered);
         }
@@ -234,8 +234,9 @@ impl Records for Kept {
     }
 }
 
-/// Whether nothing is written for the answer.
-fn is_read_only(request: &GroupRequest) -> bool {
+/// What the simulated clients ask that must not be answered from an old state. Not the broker's own list of
+/// reads, so that a read which is missing there is noticed.
+fn must_be_current(request: &GroupRequest) -> bool {
     match request {
         GroupRequest::Offset(OffsetRequest { query, .. }) => !matches!(query, OffsetQuery::Update(_)),
         GroupRequest::ListTopics | GroupRequest::ShowTopic(_) => true,

@@ -245,6 +245,8 @@ impl HostedGroup {
         self.raft_leadership.borrow().is_leader_ready
     }
 
+    /// To a new receiver the state of now is news, so a change just before this call is never missed. A loop keeps
+    /// one receiver: with a new one in each round it would never wait.
     pub fn raft_leadership(&self) -> watch::Receiver<ledgermq_raft_store::Leadership> {
         self.raft_leadership.clone()
     }

@@ -298,8 +298,7 @@ fn remove(project: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use ledgermq_broker_config::BrokerConfig;
-    use ledgermq_broker_config::NodeEntry;
+    use ledgermq_broker_config::{BrokerConfig, NodeEntry};
 
     use super::*;
 

@@ -6,8 +6,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use ledgermq_broker_config::BrokerConfig;
-use ledgermq_broker_config::{AccessMode, GroupEntry, NodeEntry};
+use ledgermq_broker_config::{AccessMode, BrokerConfig, GroupEntry, NodeEntry};
 use ledgermq_client::Credentials;
 use ledgermq_nameserver::NameserverConfig;
 use serde::Serialize;

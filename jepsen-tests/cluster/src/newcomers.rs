@@ -3,8 +3,7 @@
 use std::fs;
 
 use anyhow::bail;
-use ledgermq_broker_config::BrokerConfig;
-use ledgermq_broker_config::{GroupEntry, NodeEntry};
+use ledgermq_broker_config::{BrokerConfig, GroupEntry, NodeEntry};
 
 use super::{Cluster, Member, Process, Running, free_ports, start_process};
 

@@ -30,6 +30,9 @@ const PYTHON_PROGRAM: &str = include_str!("python_client.py");
 const RUST_PROGRAM: &str = "rust_sdk_client";
 const JAVA_4_PROGRAM: &str = include_str!("Java4Client.java");
 const JAVA_4_CLASS: &str = "Java4Client";
+/// For short programs that share a machine with a cluster: Java's second compiler and its parallel collector would
+/// take much and bring nothing.
+pub const JAVA_FLAGS: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
 /// It needs one for each call of its listener.
 const JAVA_4_PROCESSES: u32 = 1 << 22;
 
@@ -164,17 +167,14 @@ impl ClientChoice {
         let built = Command::new("javac").arg("-cp").arg(&jars).arg("-d").arg(folder).arg(&source).output();
         let built = built.context("--client java4 needs a JDK, whose javac cannot be started")?;
         ensure!(built.status.success(), "javac ended with {}: {built:?}", built.status);
-        let first = [
-            // Several of them share a machine with the cluster.
-            "-XX:+UseSerialGC".to_owned(),
-            "-XX:TieredStopAtLevel=1".to_owned(),
+        let mut first = JAVA_FLAGS.map(str::to_owned).to_vec();
+        first.extend([
             // It logs to the home of whoever runs this.
             format!("-Duser.home={}", folder.display()),
             "-cp".to_owned(),
             format!("{}:{}", folder.display(), jars.display()),
             JAVA_4_CLASS.to_owned(),
-        ];
-        let (program, first) = (PathBuf::from("java"), first.to_vec());
-        Ok(ClientProgram::Foreign { program, first, processes: JAVA_4_PROCESSES })
+        ]);
+        Ok(ClientProgram::Foreign { program: PathBuf::from("java"), first, processes: JAVA_4_PROCESSES })
     }
 }

@@ -49,6 +49,7 @@ use comfy_table::{Table, presets};
 use ledgermq_checkers::Outcome;
 use ledgermq_common::output;
 
+pub use foreign_clients::JAVA_FLAGS;
 use judge::{Evidence, Ordering};
 use report::Report;
 /// What a run does with each half message, for clients in programs of their own.
