@@ -248,6 +248,7 @@ fn a_follower_that_hears_of_no_leader_is_not_ready() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_hears_in_time_that_a_group_has_no_leader() {
+    const TIMEOUT: Duration = Duration::from_secs(2);
     let mut cluster = start().await;
     let (leader, left) = roles(&mut cluster).await;
     let cluster = blocking(cluster, move |cluster| {
@@ -258,9 +259,14 @@ async fn an_operator_hears_in_time_that_a_group_has_no_leader() {
     let node = cluster.nodes[left].config.node.id;
     let asked = TransferLeadershipRequest { group: "g".to_owned(), node, ..Default::default() };
     let mut request = tonic::Request::new(asked);
-    request.set_timeout(Duration::from_secs(2));
-    let failed = admin(&cluster, left).await.transfer_leadership(request).await.expect_err("nobody leads");
+    request.set_timeout(TIMEOUT);
+    let mut admin = admin(&cluster, left).await;
+    let began = Instant::now();
+    let failed = admin.transfer_leadership(request).await.expect_err("nobody leads");
+    assert!(began.elapsed() < TIMEOUT, "the answer raced with the caller's own timeout: {failed}");
     assert_eq!(failed.code(), tonic::Code::DeadlineExceeded, "{failed}");
-    assert!(failed.message().contains("group g had no reachable leader"), "{failed}");
+    // The second is said when the time ends during an attempt.
+    let reasons = ["broker group g had no reachable leader", "broker group g did not answer"];
+    assert!(reasons.iter().any(|reason| failed.message().starts_with(reason)), "{failed}");
     stop(cluster).await;
 }
