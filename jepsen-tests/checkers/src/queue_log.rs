@@ -53,10 +53,10 @@ pub fn of(messages: &Messages, order: PollOrder) -> Verdict {
     drop(delivered);
     places_of.sort_unstable();
 
-    let places = known.chunk_by(|one, other| one.0 == other.0);
-    findings.count("places", places.clone().count());
+    let places = || known.chunk_by(|one, other| one.0 == other.0);
+    findings.count("places", places().count());
     findings.count("deliveries", messages.count_deliveries());
-    for at_place in places.filter(|at_place| at_place.len() > 1) {
+    for at_place in places().filter(|at_place| at_place.len() > 1) {
         findings.fatal("inconsistent-offset", || {
             let numbers: Vec<u64> = at_place.iter().map(|(_, number)| *number).collect();
             let place = at_place.first().map_or_else(String::new, |(place, _)| messages.place_name(*place));
