@@ -120,15 +120,19 @@ impl LiveCertificate {
         vec![certificate, private_key]
     }
 
-    /// Loads the files again; the old pair stays in force when they cannot be used.
-    pub(crate) fn reload(&self) {
+    /// Loads the files again; the old pair stays in force when they cannot be used. Returns whether they can.
+    pub(crate) fn reload(&self) -> bool {
         let (certificate, private_key) = self.source.paths();
         match read_pair(&certificate, &private_key) {
             Ok(key) => {
                 self.current.store(Arc::new(key));
                 info!(certificate = %certificate.display(), "reloaded the TLS certificate");
+                true
             }
-            Err(error) => warn!(%error, "failed to reload the TLS certificate; keeping the previous one"),
+            Err(error) => {
+                warn!(%error, "failed to reload the TLS certificate; keeping the previous one");
+                false
+            }
         }
     }
 }
@@ -152,6 +156,12 @@ impl CertificateSource {
 fn self_signed(directory: &Path, hosts: &[String]) -> Result<CertifiedKey, CertificateError> {
     let (certificate, private_key) = (directory.join("cert.pem"), directory.join("key.pem"));
     if certificate.exists() || private_key.exists() {
+        // Clients may trust this certificate, so an I/O error is no reason to replace it.
+        for path in [&certificate, &private_key].into_iter().filter(|path| path.exists()) {
+            if let Err(error @ FileError::Read { .. }) = files::read(path) {
+                return Err(error.into());
+            }
+        }
         match read_pair(&certificate, &private_key) {
             Ok(pair) => return Ok(pair),
             Err(error) => {

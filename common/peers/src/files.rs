@@ -79,27 +79,40 @@ impl Look {
 }
 
 /// Calls `changed` whenever one of the files looks different from before, for ever. `seen` is how they looked
-/// when they were read.
+/// when they were read. `changed` returns whether it could use the files; until then it is called at every interval.
 pub async fn watch(
     files: Vec<PathBuf>,
-    mut seen: Look,
+    seen: Look,
     interval: Duration,
-    changed: impl Fn() + Send + Sync + 'static,
+    changed: impl Fn() -> bool + Send + Sync + 'static,
 ) {
-    let (files, changed) = (Arc::new(files), Arc::new(changed));
+    let (files, changed, mut seen) = (Arc::new(files), Arc::new(changed), Some(seen));
     loop {
         tokio::time::sleep(interval).await;
         let (files, before, changed) = (Arc::clone(&files), seen.clone(), Arc::clone(&changed));
         // File reads may hang on a network mount, so they stay off the runtime's threads.
         let looked = tokio::task::spawn_blocking(move || {
-            let now = Look::at(&files);
-            if now != before {
-                changed();
-            }
-            now
+            Some(Look::at(&files)).filter(|now| before.as_ref() == Some(now) || changed())
         });
         if let Ok(now) = looked.await {
             seen = now;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn files_that_could_not_be_used_are_read_again_although_they_look_the_same() {
+        let calls = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&calls);
+        let succeeds_third = move || counted.fetch_add(1, Ordering::SeqCst) == 2;
+        let watching = watch(vec!["Cargo.toml".into()], Look::at(&[]), CHECK_INTERVAL, succeeds_third);
+        assert!(tokio::time::timeout(10 * CHECK_INTERVAL, watching).await.is_err());
+        assert_eq!(calls.load(Ordering::SeqCst), 3);
     }
 }

@@ -86,18 +86,20 @@ impl PeerTls {
         watch(files, seen, interval, move || self.read_again()).await;
     }
 
-    fn read_again(&self) {
-        let Some(current) = &self.identity else { return };
+    fn read_again(&self) -> bool {
+        let Some(current) = &self.identity else { return true };
         match Identity::load(&self.section) {
             Ok(identity) => {
                 let expires = date_of(UnixMillis(identity.expires.as_secs().saturating_mul(1000)));
                 current.store(Arc::new(identity));
                 self.figures.is_stale.store(false, Ordering::Relaxed);
                 info!(expires, "reloaded the peer_tls files; new connections between nodes use them");
+                true
             }
             Err(error) => {
                 self.figures.is_stale.store(true, Ordering::Relaxed);
                 warn!(%error, "failed to reload the peer_tls files; keeping the previous credentials");
+                false
             }
         }
     }
