@@ -20,6 +20,8 @@ const DELAY_REMEMBERED: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 4;
 /// Upper bound of [`Contact::majority_timeout`], in leases.
 const MAJORITY_TIMEOUT_LEASES_MAX: u32 = 8;
+/// Upper bound of the time that slow syncs add to an election, in leases.
+const VOTE_TIME_LEASES_MAX: u32 = 8;
 
 /// The longest of the recent delays.
 #[derive(Default)]
@@ -41,6 +43,7 @@ pub(crate) struct Contact {
     node: u64,
     heartbeat: Duration,
     lease: Duration,
+    rpc_timeout: Duration,
     state: Mutex<State>,
     /// Wakes the election timer when the leader's process is gone.
     pub(super) suspected: Notify,
@@ -135,6 +138,7 @@ impl Contact {
             node,
             heartbeat: Duration::from_millis(timings.heartbeat_interval_ms),
             lease: Duration::from_millis(timings.election_timeout_ms_max),
+            rpc_timeout: timings.rpc_timeout(),
             state: Mutex::new(state),
             suspected: Notify::new(),
             voting: tokio::sync::Mutex::new(()),
@@ -230,6 +234,15 @@ impl Contact {
 
     // During an election.
 
+    /// A vote that outlasted its request was a stall, and says nothing about the speed of the disk.
+    fn time_for_two_votes(&self, took: Duration) -> Duration {
+        if took > self.rpc_timeout {
+            Duration::ZERO
+        } else {
+            (2 * took).min(self.lease * VOTE_TIME_LEASES_MAX)
+        }
+    }
+
     /// This replica's vote is in `term`, and writing it took `took`. If the term is new, its candidate gets
     /// `wait` and the time of two more votes before this replica campaigns. Returns whether it is new.
     pub(super) fn saw_term(&self, term: u64, wait: Duration, took: Duration) -> bool {
@@ -240,7 +253,7 @@ impl Contact {
         state.term = term;
         state.election.terms += 1;
         state.election.rounds = 0;
-        let wait = state.election.backoff(wait) + 2 * took;
+        let wait = state.election.backoff(wait) + self.time_for_two_votes(took);
         state.election.defer(wait);
         true
     }
@@ -253,7 +266,7 @@ impl Contact {
         if state.heard.is_some_and(|heard| heard.term >= term) {
             return;
         }
-        let wait = state.election.backoff(self.lease) + 2 * took;
+        let wait = state.election.backoff(self.lease) + self.time_for_two_votes(took);
         state.election.defer(wait);
         state.election.voted_until = Some(Instant::now() + wait);
     }
@@ -380,5 +393,22 @@ impl Contact {
 impl Leading {
     fn has_given_up(&self) -> bool {
         self.transfer_until.is_some_and(|until| Instant::now() >= until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_vote_postpones_the_next_election_by_a_bounded_time() {
+        for (took_ms, wait_ms) in [(10, 420), (1_000, 2_400), (4_000, 3_600), (50_000, 400)] {
+            let contact = Contact::new(1, 1, &Timings::default());
+            contact.voted(2, Duration::from_millis(took_ms));
+            let wait = Duration::from_millis(wait_ms);
+            assert_eq!(contact.silence().deferred_until, Some(Instant::now() + wait), "{took_ms} ms");
+            tokio::time::advance(wait).await;
+            assert!(!contact.awaits_winner(), "{took_ms} ms");
+        }
     }
 }
