@@ -61,6 +61,7 @@ GATE_SEEDED = [
     "proto/remoting/records",
     "proto/wire_contract",
     "raft-store/group::elections",
+    "raft-store/group::history::simulated",
     "raft-store/log",
 ]
 # They use real timers, sockets or processes.

@@ -29,3 +29,4 @@ if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
 fi
 echo "Installed $(bin/ledgermq --version). To start a broker: systemctl enable --now ledgermq-broker"
+echo "To create a new cluster, then run once: sudo -u ledgermq ledgermq init --config /etc/ledgermq/broker.toml"

@@ -86,6 +86,8 @@ class Host(sandbox.Machine):
         mounts += [f"mount -n -o remount,bind,ro {self.root / name}" for name in ["usr", "etc", "var"]]
         confined = ["unshare", "--mount", "sh", "-ec", "; ".join([*mounts, 'exec "$@"']), "sh"]
         variables = "".join(f"export {name}={value}; " for name, value in (env or {}).items())
+        if "Environment" in unit:
+            variables += f"export {unit['Environment']}; "
         script = f"{variables}umask {unit['UMask']}; {unit['ExecStartPre']}; exec {unit['ExecStart']}"
         return sandbox.start(f"{self.name}-{process}", *confined, *self.shell(script, user))
 
@@ -95,6 +97,10 @@ class Host(sandbox.Machine):
             return attempt(*self.shell(f"ledgermq health {options}"))[0] == 0
 
         wait_for(f"a service on {self.name}", is_healthy)
+
+    def init_cluster(self) -> None:
+        wait_for("the request for init", lambda: "ledgermq init" in self.sh("ledgermq health 2>&1 || true"))
+        self.sh("ledgermq init --config /etc/ledgermq/broker.toml", "ledgermq:ledgermq")
 
 
 def stop(*services: subprocess.Popen[bytes]) -> None:
@@ -106,6 +112,7 @@ def stop(*services: subprocess.Popen[bytes]) -> None:
 
 def check_single_node_grows(host: Host) -> None:
     broker = host.start_unit("broker", SMALL_SEGMENTS)
+    host.init_cluster()
     host.wait_healthy(broker)
     open_console = "from urllib.request import urlopen; urlopen('http://127.0.0.1:8080/')"
     run(*host.network(), sys.executable, "-c", open_console)
@@ -180,6 +187,7 @@ def test(binary: Path, *, long: bool) -> None:
         host.sh(f"cp {host.prefix}/share/doc/ledgermq/broker.cluster.toml /etc/ledgermq/broker.toml")
         host.sh(f"sed -i '0,/^id = 1/s//id = {id}/' /etc/ledgermq/broker.toml")
     brokers = [host.start_unit("broker", SMALL_SEGMENTS) for host in hosts]
+    first.init_cluster()
     for host, broker in zip(hosts, brokers):
         host.wait_healthy(broker)
     first.sh("ledgermq admin topic create orders --timeout 60s")

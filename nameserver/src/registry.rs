@@ -8,6 +8,7 @@
 //! | topics of the former leader stay until the new one's list arrives | they are the same group's, and routes must not flicker |
 //! | a topic that an incomplete list lacks is looked up on the leader (`topic_lists.rs`) | a million topics arrive in many pages |
 //! | an authenticated broker overrides an unauthenticated one (`trust.rs`) | clients reach the same port |
+//! | a group with another identity replaces a silent or superseded one on the same machines, and otherwise only an expired one | a trial restore may have the `nameservers` of production |
 //! | one cluster at a time | two clusters under one access point would share topic names by accident |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use ledgermq_edge::topology::{ClusterView, GroupView, MemberView, TopicKnowledge
 use ledgermq_edge::users::Guard;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_peers::{PeerTls, PeerTlsMode};
+use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_proto::registry as pb;
 use ledgermq_proto::registry::registry_server::Registry as RegistryRpc;
 use parking_lot::{Mutex, RwLock};
@@ -74,6 +76,7 @@ struct Entries {
 struct Entry {
     registrant: Registrant,
     view: GroupView,
+    identity: Option<GroupIdentity>,
     term: Term,
     leader: NodeId,
     cluster_groups: BTreeSet<GroupName>,
@@ -88,6 +91,7 @@ struct Entry {
 struct Known {
     cluster: Option<Arc<ClusterView>>,
     groups: usize,
+    identities: BTreeMap<GroupName, GroupIdentity>,
     auto_create_topics: bool,
     default_queues: u32,
     /// Why `cluster` is `None`.
@@ -111,6 +115,11 @@ pub enum RegisterError {
     GroupNotOfCluster { group: GroupName },
     #[error("this nameserver serves cluster \"{serves}\", not \"{given}\"")]
     OtherCluster { serves: String, given: String },
+    #[error(
+        "this nameserver serves a group {group} with another identity until that registration expires; if both \
+         clusters are meant to run, give each its own nameservers"
+    )]
+    OtherIdentity { group: GroupName },
     #[error(
         "the registration of group {group} is not authenticated, and differs from that of an authenticated \
          broker: give the broker the access.key_file or peer_tls of this nameserver; if the broker runs an older \
@@ -165,7 +174,13 @@ impl Registry {
                 && held.registrant == Registrant::Authenticated
                 && held.renewed_at.elapsed() < LEADER_PROTECTED_FOR
         };
-        let held = entries.groups.get(&group).filter(|held| !outranks(held));
+        let mut held = entries.groups.get(&group).filter(|held| !outranks(held));
+        if let Some(other) = held.take_if(|held| GroupIdentity::are_different(held.identity, told.identity))
+            && !other.gives_way_to(&told)
+        {
+            self.counters.refused.fetch_add(1, Ordering::Relaxed);
+            return Err(RegisterError::OtherIdentity { group });
+        }
         if let Some(held) = held
             && (held.term > told.term
                 || (held.term == told.term && held.leader != told.leader)
@@ -196,6 +211,7 @@ impl Registry {
         let entry = Entry {
             registrant,
             view: told.view,
+            identity: told.identity,
             term: told.term,
             leader: told.leader,
             cluster_groups: told.cluster_groups,
@@ -292,6 +308,11 @@ impl Registry {
         self.known.store(Arc::new(Known {
             cluster,
             groups: entries.groups.len(),
+            identities: entries
+                .groups
+                .iter()
+                .filter_map(|(name, entry)| Some((name.clone(), entry.identity?)))
+                .collect(),
             auto_create_topics: entries.groups.values().any(|entry| entry.auto_create_topics),
             default_queues: entries.groups.values().map(|entry| entry.default_queues).max().unwrap_or(1),
             missing,
@@ -301,8 +322,17 @@ impl Registry {
 }
 
 impl Entry {
+    fn gives_way_to(&self, other: &Told) -> bool {
+        let is_known =
+            |new: &MemberView| self.view.members.iter().any(|old| old.peer_address == new.peer_address);
+        let leader = other.view.members.iter().find(|member| member.node == other.leader);
+        let is_superseded = other.identity.zip(self.identity).is_some_and(|(new, old)| new.supersedes(&old));
+        (is_superseded || self.renewed_at.elapsed() >= LEADER_PROTECTED_FOR) && leader.is_some_and(is_known)
+    }
+
     fn tells_the_same(&self, other: &Self) -> bool {
         self.view == other.view
+            && self.identity == other.identity
             && self.term == other.term
             && self.cluster_groups == other.cluster_groups
             && self.auto_create_topics == other.auto_create_topics
@@ -314,6 +344,10 @@ impl Entry {
 impl Topology for Registry {
     fn cluster(&self) -> Option<Arc<ClusterView>> {
         self.known.load().cluster.clone()
+    }
+
+    fn identity(&self, group: &GroupName) -> Option<GroupIdentity> {
+        self.known.load().identities.get(group).copied()
     }
 
     fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge {
@@ -410,7 +444,7 @@ impl RegistryRpc for RegistryService {
             RegisterError::Untrusted { .. } => Status::permission_denied(error.to_string()),
             _ => Status::invalid_argument(error.to_string()),
         })?;
-        // The leader table never forgets a term, so a false one would outlast the registration.
+        // The leader table prefers the highest term, so a false one would outlast the registration.
         if response.accepted
             && (registrant == Registrant::Authenticated || !self.can_authenticate())
             && let Some((group, leadership)) = told
@@ -426,6 +460,7 @@ impl RegistryRpc for RegistryService {
 struct Told {
     cluster: String,
     view: GroupView,
+    identity: Option<GroupIdentity>,
     leader: NodeId,
     term: Term,
     cluster_groups: BTreeSet<GroupName>,
@@ -475,6 +510,7 @@ impl Told {
         Ok(Self {
             cluster: request.cluster,
             view: GroupView { id: GroupId(group.id), name, members, leader_hint: Some(leader) },
+            identity: group.identity,
             leader,
             term: Term(group.term),
             cluster_groups,
@@ -522,6 +558,7 @@ mod tests {
                     .collect(),
                 leader,
                 term,
+                identity: None,
             }),
             cluster_groups: all.iter().map(ToString::to_string).collect(),
             auto_create_topics: false,
@@ -608,6 +645,25 @@ mod tests {
             !registry.register(without).expect("valid").topics_wanted,
             "the list of this version is held"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_trial_restore_does_not_take_over_the_routes_but_a_restore_in_place_does() {
+        let registry = Registry::new(EXPIRY);
+        let of_group = |id, term| {
+            let mut request = registration("g", term, 1, &["g"]);
+            request.group.as_mut().unwrap().identity = Some(GroupIdentity { id, ..GroupIdentity::default() });
+            request
+        };
+        let is_rejected =
+            |request| matches!(registry.register(request), Err(RegisterError::OtherIdentity { .. }));
+        assert!(registry.register(of_group(1, 5)).unwrap().accepted);
+        assert!(is_rejected(of_group(2, 900)));
+        tokio::time::advance(LEADER_PROTECTED_FOR).await;
+        let mut trial = of_group(2, 900);
+        trial.group.as_mut().unwrap().members[0].peer_address = "trial:1".to_owned();
+        assert!(is_rejected(trial));
+        assert!(registry.register(of_group(3, 2)).unwrap().accepted, "also with a lower term");
     }
 
     fn moved(mut request: pb::RegisterRequest) -> pb::RegisterRequest {

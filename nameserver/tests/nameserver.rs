@@ -95,6 +95,7 @@ impl TopicRoutes for Routes {
 
 fn announcement(cluster: &Cluster, leader: u64, term: u64) -> Announcement {
     Announcement {
+        identity: None,
         cluster: "test".to_owned(),
         group: cluster.view.clone(),
         leader: NodeId(leader),

@@ -27,6 +27,7 @@
 )]
 
 pub mod framing;
+mod identity;
 pub mod peer;
 
 /// Request header of the Rust SDK: a receive or pull that no leader answered fails, where other SDKs get an empty

@@ -11,6 +11,7 @@
 //! | the disk is full | entries wait until it is not; [`Group::room_bytes`] says how far it is until then |
 //! | the directory belongs to another replica, is corrupt, or a newer release wrote there | [`OpenGroupError`] |
 
+mod bootstrap;
 mod config;
 mod errors;
 mod export;
@@ -26,6 +27,7 @@ mod room;
 mod schedule;
 mod scrub;
 mod scrub_snapshots;
+pub(crate) mod sole_voter;
 mod stalled_disk;
 mod status;
 mod watching;
@@ -37,18 +39,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_common::{GroupId, LogIndex, NodeId, PhysicalOffset, Term};
+use ledgermq_proto::raft::GroupIdentity;
 use openraft::LinearizerOption;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub use self::config::{Environment, GroupConfig, Member, Retention, Timings};
+pub use self::config::{Environment, GroupConfig, Member, Retention, StartOptions, Timings};
 pub use self::errors::{
     BarrierError, ChangeMembersError, GroupFault, HandOverError, OpenGroupError, ProposeError,
 };
 pub use self::export::{Base, Export, ExportError, Exported};
-pub use self::import::Import;
+pub use self::import::{Founding, Import};
 use self::opening::Tasks;
 use self::proposals::Proposals;
 pub use self::recovery::Scan;
@@ -118,7 +121,17 @@ impl Group {
         machine: Arc<dyn StateMachine>,
         environment: Environment,
     ) -> Result<Group, OpenGroupError> {
-        Ok(Self { inner: Arc::new(opening::open(config, machine, environment).await?) })
+        Self::open_with(config, machine, environment, StartOptions::default()).await
+    }
+
+    /// As [`Self::open`], with other options than the default.
+    pub async fn open_with(
+        config: GroupConfig,
+        machine: Arc<dyn StateMachine>,
+        environment: Environment,
+        options: StartOptions,
+    ) -> Result<Group, OpenGroupError> {
+        Ok(Self { inner: Arc::new(opening::open(config, machine, environment, options).await?) })
     }
 
     /// Whether a newer release wrote in the directory of a log, as far as its superblock, snapshots and
@@ -193,6 +206,16 @@ impl Group {
     /// leader's, or its peers reject it.
     pub fn history_problem(&self) -> Option<String> {
         self.inner.port.history.problem()
+    }
+
+    /// `None` until a blank replica has joined a group.
+    pub fn identity(&self) -> Option<GroupIdentity> {
+        self.inner.port.history.identity.get()
+    }
+
+    /// Describes the members that respond for another group. A follower that has a leader does not ask them.
+    pub fn foreign_members(&self) -> Option<String> {
+        self.inner.port.history.foreign_members()
     }
 
     /// Returns how often this replica found its log rolled back since it was opened.

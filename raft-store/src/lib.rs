@@ -28,10 +28,13 @@ mod tail_cache;
 mod writer;
 
 pub use group::{
-    Environment, Group, GroupConfig, GroupStatus, Leadership, Member, ProposeError, Retention, Timings,
+    Environment, Group, GroupConfig, GroupStatus, Leadership, Member, ProposeError, Retention, StartOptions,
+    Timings,
 };
 pub use machine::{AnyAnswer, AppliedEntry, ApplyError, EntryId, RecoveredLog, SnapshotReader, StateMachine};
-pub use raft::history::markers::DIVERGED as DIVERGED_MARKER;
+pub use raft::history::markers::{
+    BOOTSTRAP_PERMIT, CONTESTED as CONTESTED_MARKER, DIVERGED as DIVERGED_MARKER,
+};
 pub use raft::server::PeerServer;
 pub use raft_thread::RaftThread;
 pub use rot::FILE_NAME as REPAIR_MARKER;

@@ -101,6 +101,10 @@ pub struct BrokerConfig {
 pub struct ClusterSection {
     /// Name of the cluster that the data belongs to. Must be identical on all nodes.
     pub name: String,
+    /// Whether a broker group is created automatically when the data directories of all its members are empty. If
+    /// false, only `ledgermq init` creates it, so lost or unmounted volumes never become an empty cluster. Set it
+    /// to false in production; the systemd unit does.
+    pub auto_bootstrap: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -321,7 +325,7 @@ impl Default for BrokerConfig {
 
 impl Default for ClusterSection {
     fn default() -> Self {
-        Self { name: "ledgermq".to_owned() }
+        Self { name: "ledgermq".to_owned(), auto_bootstrap: true }
     }
 }
 

@@ -14,8 +14,8 @@ use crate::validate::Invalid;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallFailed {
     /// Never sent anywhere that could have executed it.
-    #[error("broker group {group} had no reachable leader for {} ms", waited.as_millis())]
-    NoLeader { group: GroupName, waited: Duration },
+    #[error("broker group {group} {}", no_leader(*waited, withheld.as_deref()))]
+    NoLeader { group: GroupName, waited: Duration, withheld: Option<String> },
     /// Sent, and no answer came. It may or may not have taken effect; a repeat is safe.
     #[error("broker group {group} did not answer within {} ms", waited.as_millis())]
     NoAnswer { group: GroupName, waited: Duration },
@@ -32,6 +32,14 @@ pub enum CallFailed {
     WrongAnswer { group: GroupName },
     #[error("this node is stopping")]
     Stopping,
+}
+
+/// `withheld` is the reason that a leader gave for not taking the request.
+fn no_leader(waited: Duration, withheld: Option<&str>) -> String {
+    match withheld {
+        Some(reason) => format!("took no request for {} ms: {reason}", waited.as_millis()),
+        None => format!("had no reachable leader for {} ms", waited.as_millis()),
+    }
 }
 
 impl From<CallFailed> for Refused {

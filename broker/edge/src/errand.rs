@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ledgermq_common::GroupName;
+use ledgermq_proto::forward::ForwardRequest;
+use ledgermq_proto::raft::GroupIdentity;
 
 use crate::context::CallContext;
 use crate::forward::Lane;
@@ -17,7 +19,7 @@ use crate::group_call::{GroupRequest, GroupResponse, LocalGroups, NotExecuted};
 use crate::quotas::execute_paced;
 use crate::record_batches::RecordRequest;
 use crate::send_gate::Admitted;
-use crate::topology::{GroupView, MemberView};
+use crate::topology::{GroupView, MemberView, Topology};
 
 /// An answer this late makes the leader a suspect. A long poll is always late, so it waits longer.
 const SUSPECT_AFTER: Duration = Duration::from_millis(200);
@@ -65,6 +67,7 @@ pub(crate) struct Execution<'a> {
     pub request: &'a GroupRequest,
     pub local: &'a dyn LocalGroups,
     pub links: &'a Links,
+    pub topology: &'a dyn Topology,
     /// The admission slots of a send.
     pub admitted: &'a [&'a Admitted],
     /// How long a quota delays it.
@@ -101,7 +104,10 @@ impl Errand for Execution<'_> {
             GroupRequest::Records(RecordRequest::Append(_)) => Lane::Produce,
             _ => Lane::Consume,
         };
-        let written = || wire::write_request(self.group, self.context, self.request);
+        let written = || ForwardRequest {
+            identity: self.topology.identity(self.group).map(GroupIdentity::brief),
+            ..wire::write_request(self.group, self.context, self.request)
+        };
         let call = self.links.call(&leader.peer_address, lane, written, |wait| self.paced(wait));
         let (reply, arrival) = call.await.map_err(Failed::Link)?;
         wire::read_reply(reply, arrival).map_err(Failed::NotExecuted)

@@ -33,6 +33,7 @@ use ledgermq_proto::admin::{
     ShowTopicResponse, ShowTransactionResponse,
 };
 use ledgermq_proto::forward::{DeviceReply, DeviceRequest};
+use ledgermq_proto::raft::GroupIdentity;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -60,6 +61,11 @@ pub trait LocalGroups: Send + Sync + 'static {
 
     /// The leader of a hosted group, as the replica here knows it; `None` if it is not hosted.
     fn leadership(&self, group: &GroupName) -> Option<watch::Receiver<Leadership>>;
+
+    /// `None` if the group is not hosted, or its replica is blank.
+    fn identity(&self, _group: &GroupName) -> Option<GroupIdentity> {
+        None
+    }
 
     /// What all members of a hosted group know, as far as the replica here has applied; of others the first.
     fn feature_level(&self, group: &GroupName) -> FeatureLevel;
@@ -412,6 +418,9 @@ pub enum NotExecuted {
     NotHosted,
     #[error("this node does not lead the group in term {term}")]
     NotLeader { leader: Option<NodeId>, term: Term },
+    /// The node may lead, but takes no request at present. The caller waits as during an election.
+    #[error("{reason}")]
+    Withheld { reason: String },
     /// The command was proposed and leadership was lost before its fate was known. A repeat is safe.
     #[error("the outcome is unknown: {detail}")]
     OutcomeUnknown { detail: String },
@@ -467,6 +476,10 @@ impl<T: LocalGroups + ?Sized> LocalGroups for Arc<T> {
 
     fn leadership(&self, group: &GroupName) -> Option<watch::Receiver<Leadership>> {
         (**self).leadership(group)
+    }
+
+    fn identity(&self, group: &GroupName) -> Option<GroupIdentity> {
+        (**self).identity(group)
     }
 
     fn feature_level(&self, group: &GroupName) -> FeatureLevel {

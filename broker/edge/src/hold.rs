@@ -22,6 +22,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ledgermq_common::{FeatureLevel, GroupName, NodeId, Term};
 use ledgermq_proto::forward::LeadersResponse;
+use ledgermq_proto::raft::GroupIdentity;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use tokio::sync::watch;
@@ -42,6 +43,8 @@ use crate::topology::{ClusterView, GroupView, MemberView, Topology};
 const PACE_MS_MIN: u64 = 10;
 const PACE_MS_MAX: u64 = 25;
 const DENIAL_LASTS: Duration = Duration::from_millis(50);
+/// A request that has waited so long doubts the newest term that this node has heard of.
+const DOUBT_AFTER: Duration = Duration::from_secs(1);
 /// Hints followed in a row without a pause.
 const HOPS_MAX: u32 = 3;
 /// A member that has not responded to a probe after this does not hold up the next probe.
@@ -137,8 +140,17 @@ impl GroupCaller {
         context: &'a CallContext,
         request: &'a GroupRequest,
     ) -> Execution<'a> {
-        let (local, links) = (&*self.local, &*self.links);
-        Execution { group, context, request, local, links, admitted: &[], paced_ms: AtomicU64::new(0) }
+        let (local, links, topology) = (&*self.local, &*self.links, &*self.topology);
+        Execution {
+            group,
+            context,
+            request,
+            local,
+            links,
+            topology,
+            admitted: &[],
+            paced_ms: AtomicU64::new(0),
+        }
     }
 
     /// Takes an errand to the leader of its group, whoever that is and becomes, until `until`.
@@ -150,7 +162,7 @@ impl GroupCaller {
     ) -> Result<E::Answer, CallFailed> {
         let (group, began) = (errand.group(), Instant::now());
         let mut denial: Option<Denial> = None;
-        let mut hops = 0;
+        let (mut hops, mut withheld) = (0, None);
         loop {
             let cluster = self.cluster(until).await?;
             let Some(view) = cluster.groups.get(group).or_else(|| errand.standby()) else {
@@ -159,7 +171,10 @@ impl GroupCaller {
             // Subscribed before the target is chosen, so that no news is missed between the two.
             let mut news = News::of(self, group);
             if Instant::now() >= until {
-                return Err(gave_up(group, began, may_have_executed.load(Ordering::Relaxed)));
+                return Err(gave_up(group, began, may_have_executed.load(Ordering::Relaxed), withheld));
+            }
+            if began.elapsed() > DOUBT_AFTER {
+                self.leaders.forget_unconfirmed(group);
             }
             let known = self.leaders.get(group);
             let Some((target, node)) = self.choose(view, known, denial.as_ref()) else {
@@ -177,7 +192,7 @@ impl GroupCaller {
                 }
             };
             let not_executed = match attempt {
-                Err(_) => return Err(gave_up(group, began, true)),
+                Err(_) => return Err(gave_up(group, began, true, None)),
                 Ok(Ok(response)) => {
                     may_have_executed.store(false, Ordering::Relaxed);
                     return Ok(response);
@@ -197,11 +212,14 @@ impl GroupCaller {
                         LinkError::Connect { .. } => {}
                     }
                     // What made this node the target may be older than its death.
-                    NotExecuted::NotLeader { leader: None, term: known.term }
+                    self.leaders.denied(group, node, known.term);
+                    NotExecuted::NotHosted
                 }
             };
             denial = Some(Denial { node, known, lapses: Instant::now() + DENIAL_LASTS });
+            withheld = None;
             match not_executed {
+                NotExecuted::Withheld { reason } => withheld = Some(reason),
                 NotExecuted::NotLeader { leader, term } => {
                     self.leaders.denied(group, node, term);
                     self.leaders.learn(group, Leadership { term, leader });
@@ -270,7 +288,9 @@ impl GroupCaller {
         let probed = if answer.draining { Probed::Draining } else { Probed::Serving };
         let Some(cluster) = self.topology.cluster() else { return probed };
         for told in answer.leaders {
-            if let Some((group, _)) = cluster.groups.get_key_value(told.group.as_str()) {
+            if let Some((group, _)) = cluster.groups.get_key_value(told.group.as_str())
+                && !GroupIdentity::are_different(told.identity, self.topology.identity(group))
+            {
                 self.leaders.learn_level(group, FeatureLevel::new(told.feature_level));
                 if !self.local.hosts(group) {
                     self.leaders
@@ -353,7 +373,7 @@ impl GroupCaller {
             return;
         }
         let (links, leaders, probing) = (self.links.clone(), self.leaders.clone(), self.probing.clone());
-        let here = self.local.node();
+        let (here, identity) = (self.local.node(), self.topology.identity(&view.name));
         let view = view.clone();
         tokio::spawn(async move {
             let asked = view
@@ -364,6 +384,9 @@ impl GroupCaller {
                     let asked = timeout(ANSWERS_WITHIN, links.leaders(&member.peer_address));
                     let Ok(Ok(answer)) = asked.await else { return };
                     for told in answer.leaders.into_iter().filter(|told| told.group == view.name.as_str()) {
+                        if GroupIdentity::are_different(told.identity, identity) {
+                            continue;
+                        }
                         let told = Leadership { term: Term(told.term), leader: told.leader.map(NodeId) };
                         leaders.learn(&view.name, told);
                     }
@@ -378,12 +401,17 @@ impl GroupCaller {
     }
 }
 
-fn gave_up(group: &GroupName, began: Instant, may_have_executed: bool) -> CallFailed {
+fn gave_up(
+    group: &GroupName,
+    began: Instant,
+    may_have_executed: bool,
+    withheld: Option<String>,
+) -> CallFailed {
     let (group, waited) = (group.clone(), began.elapsed());
     if may_have_executed {
         CallFailed::NoAnswer { group, waited }
     } else {
-        CallFailed::NoLeader { group, waited }
+        CallFailed::NoLeader { group, waited, withheld }
     }
 }
 

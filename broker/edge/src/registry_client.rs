@@ -40,6 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub struct Announcement {
     pub cluster: String,
     pub group: GroupView,
+    pub identity: Option<ledgermq_proto::raft::GroupIdentity>,
     pub leader: ledgermq_common::NodeId,
     pub term: ledgermq_common::Term,
     /// Names of all groups of the cluster.
@@ -129,7 +130,10 @@ impl Announcer {
                     }
                     Err(reason) => {
                         if reachable {
-                            info!(nameserver = self.nameserver, reason, "nameserver is not reachable");
+                            info!(
+                                nameserver = self.nameserver,
+                                reason, "nameserver is not reachable, or rejects the registration"
+                            );
                         }
                         reachable = false;
                         self.channel = None;
@@ -254,6 +258,7 @@ fn request(told: &Announcement) -> RegisterRequest {
                 .collect(),
             leader: told.leader.get(),
             term: told.term.get(),
+            identity: told.identity,
         }),
         cluster_groups: told.cluster_groups.clone(),
         auto_create_topics: told.auto_create_topics,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, NodeId, TopicName};
+use ledgermq_proto::raft::GroupIdentity;
 use tokio::sync::watch;
 
 use crate::group_call::{ConsumerGroupDescription, TopicDescription};
@@ -16,6 +17,11 @@ pub trait Topology: Send + Sync + 'static {
     /// All groups of the cluster. `None` while they are not all known: the edge then holds
     /// requests, because a partial route is worse than a late one.
     fn cluster(&self) -> Option<Arc<ClusterView>>;
+
+    /// The identity of a group, if it is known here. No other group of that name executes this node's requests.
+    fn identity(&self, _group: &GroupName) -> Option<GroupIdentity> {
+        None
+    }
 
     /// What is known here about a topic in one group, without asking anybody.
     fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge;

@@ -34,6 +34,7 @@ mod faultfs;
 mod gateway;
 mod health;
 mod import_config;
+mod init;
 mod latest;
 mod nameserver;
 mod receive;
@@ -100,6 +101,8 @@ enum Command {
     ImportConfig(import_config::ImportConfigArgs),
     /// Continuously copy messages from a RocketMQ cluster to a LedgerMQ cluster, or back.
     Relay(relay::RelayArgs),
+    /// Create the broker groups of a new cluster whose `cluster.auto_bootstrap` is false.
+    Init(init::InitArgs),
     /// Restore a backup into a new cluster, or verify a backup.
     Restore(restore::RestoreArgs),
     /// Rebuild a broker group from the replica on this stopped node after a majority is lost.
@@ -152,6 +155,7 @@ impl Cli {
             Command::Admin(arguments) => block_on(admin::run(arguments)),
             Command::ImportConfig(arguments) => block_on(import_config::run(arguments)),
             Command::Relay(arguments) => block_on(relay::run(arguments)),
+            Command::Init(arguments) => block_on(init::run(arguments)),
             Command::Restore(arguments) => block_on(restore::run(arguments)),
             Command::Recover(arguments) => block_on(recover::run(arguments)),
             Command::Export(arguments) => export::run(&arguments),

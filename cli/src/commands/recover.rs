@@ -20,6 +20,9 @@ pub struct RecoverArgs {
     /// Recover only this broker group; may be repeated. Default: all groups of the node.
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
+    /// Node ids of the new group, this node included, if some machines are gone for good. Default: the old members.
+    #[arg(long, value_name = "IDS", value_delimiter = ',')]
+    members: Vec<u64>,
     /// Print what the replicas contain and what may be missing, without changing anything.
     #[arg(long)]
     dry_run: bool,
@@ -33,7 +36,7 @@ pub struct RecoverArgs {
 
 pub async fn run(arguments: RecoverArgs) -> anyhow::Result<ExitCode> {
     let config: BrokerConfig = load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?;
-    let recovery = Recovery::plan(&config, &arguments.group).await?;
+    let recovery = Recovery::plan_with_members(&config, &arguments.group, &arguments.members).await?;
     let report = recovery.groups.iter().map(describe).collect::<Vec<_>>().join("\n\n");
     if arguments.json {
         output::note(report);

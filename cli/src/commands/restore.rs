@@ -74,6 +74,6 @@ fn told(restored: &[Restored]) -> (String, Value) {
         let (index, at_ms) = end.map(|end| (end.index, end.at.get())).unzip();
         rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "incomplete": gap.is_some() }));
     }
-    lines.push("next, start all nodes; messages older than their retention expire immediately".to_owned());
+    lines.push("next, start all nodes, the restored ones first; messages older than their retention expire immediately".to_owned());
     (lines.join("\n"), json!(rows))
 }

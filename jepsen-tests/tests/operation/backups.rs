@@ -186,7 +186,7 @@ async fn a_restored_cluster_has_every_message_offset_open_transaction_and_timer(
     restore(&new, backup, &[])?;
     refused(restore(&new, backup, &[]), "holds data")?;
     new.cluster.restart(Broker(1))?;
-    says(&new, Broker(1), "is waiting until all members").await?;
+    says(&new, Broker(1), "waits until all its members").await?;
     let hasty = ClientOptions { total_deadline: Duration::from_secs(3), ..ClientOptions::default() };
     let hasty = Client::connect(&new.cluster.access_point(Broker(1))?, hasty).await?;
     ensure!(hasty.producer().send(Message::new("orders", "on one disk")).await.is_err());

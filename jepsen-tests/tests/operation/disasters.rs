@@ -125,7 +125,7 @@ async fn one_survivor_of_a_cluster_with_a_roster_becomes_a_new_group() -> Result
         ensure!(done["groups"][0]["recovered"] == true && done["groups"][1]["recovered"] == true, "{done}");
     }
     bed.cluster.restart(Broker(2))?;
-    says(&bed, Broker(2), "is waiting until").await?;
+    says(&bed, Broker(2), "waits until").await?;
     // Two of three members serve.
     bed.cluster.restart(Broker(3))?;
     bed.cluster.wait_member_ready(Broker(2), WITHIN).await?;

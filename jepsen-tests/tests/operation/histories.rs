@@ -78,7 +78,7 @@ async fn a_directory_that_was_not_emptied_before_a_restore_is_set_aside() -> Res
     bed.cluster.kill_all(&[Broker(2), Broker(3)])?;
     offline(&bed, 1, &["restore", "--from", &backup])?;
     bed.cluster.restart(Broker(1))?;
-    says(&bed, Broker(1), "is waiting until").await?;
+    says(&bed, Broker(1), "waits until").await?;
 
     // These two are a majority of the old group.
     bed.cluster.restart(Broker(2))?;

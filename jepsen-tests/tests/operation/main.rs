@@ -8,6 +8,7 @@ mod groups;
 mod histories;
 mod keda;
 mod leadership;
+mod manual;
 mod mqtt_clients;
 mod nodes;
 

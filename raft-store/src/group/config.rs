@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{GroupId, NodeId};
 use ledgermq_peers::Connect;
 use tokio::runtime::Handle;
@@ -114,6 +115,24 @@ pub struct GroupConfig {
     pub timings: Timings,
     pub retention: Retention,
     pub store: StoreConfig,
+}
+
+/// What a replica needs in order to tell its group from other groups of the same name (ADR 0077).
+#[derive(Debug, Clone)]
+pub struct StartOptions {
+    /// Blank members create a group by themselves. Otherwise the log directory of the one with the lowest id needs
+    /// the file [`BOOTSTRAP_PERMIT`](crate::BOOTSTRAP_PERMIT).
+    pub auto_bootstrap: bool,
+    /// Becomes the time of creation of a new group.
+    pub started_at: UnixMillis,
+    /// The members that the operator has configured, including those that a roster has removed.
+    pub configured: Vec<Member>,
+}
+
+impl Default for StartOptions {
+    fn default() -> Self {
+        Self { auto_bootstrap: true, started_at: UnixMillis::default(), configured: Vec::new() }
+    }
 }
 
 /// The world a group runs in: real in production, simulated in the simulation.

@@ -33,6 +33,14 @@ pub enum OpenGroupError {
     /// The log is intact, and its history is not the group's. Its owner sets it aside.
     #[error("the log has diverged from its group: {reason}")]
     Diverged { reason: String },
+    /// Two histories claim the replica, and only the operator knows which one is right.
+    #[error(
+        "{reason}. The log is kept. If it is the right one, stop the other nodes, empty their data directories, and \
+         delete {}; otherwise stop this node, save its messages with `ledgermq export`, and start it on an empty \
+         data directory",
+        marker.display()
+    )]
+    Contested { reason: String, marker: std::path::PathBuf },
     #[error("snapshot or membership file: {0}")]
     Io(#[from] std::io::Error),
     #[error("failed to start Raft: {reason}")]

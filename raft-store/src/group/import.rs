@@ -12,13 +12,17 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ledgermq_common::{LogIndex, Term};
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::{LogIndex, NodeId, Term};
+use ledgermq_proto::raft::GroupIdentity;
 
 use super::export::Base;
 use super::opening::SNAPSHOTS_DIRECTORY;
 use crate::epoch;
 use crate::io::Disk;
 use crate::machine::EntryId;
+use crate::raft::history::identity::IdentityFile;
+use crate::raft::history::markers::{CONTESTED, Markers};
 use crate::raft::membership;
 use crate::raft::vocabulary::{Membership, Node};
 use crate::raft::wire::cluster_hash;
@@ -32,11 +36,25 @@ use crate::superblock::SuperblockFile;
 /// write different entries in the same term.
 const TERM_SPREAD: u64 = 1_000_000;
 
+/// The circumstances of a restore or a recovery, from which the new group gets its identity.
+#[derive(Debug, Clone, Default)]
+pub struct Founding {
+    pub at: UnixMillis,
+    /// The nodes that are to join. The replica leads without waiting for them.
+    pub members: Vec<NodeId>,
+    /// The recovery repeats one whose group never served, so it ranks no higher than that one.
+    pub is_repeat: bool,
+}
+
 /// Blocks on the disk: for a process that does nothing else. A directory is of no use before [`Import::finish`].
 pub struct Import {
     store: LogStore,
     /// The highest term that another member of the old group is known to have.
     term_seen: Term,
+    markers: Markers,
+    /// The group that is recovered; `None` for a restore.
+    recovered: Option<GroupIdentity>,
+    founding: Founding,
 }
 
 impl Import {
@@ -47,6 +65,7 @@ impl Import {
         disk: Arc<dyn Disk>,
         base: Option<Base>,
     ) -> io::Result<Self> {
+        let markers = Markers::in_directory(Arc::clone(&disk), &config.directory);
         let snapshots = config.directory.join(SNAPSHOTS_DIRECTORY);
         let (group, cluster) = (identity.group, cluster_hash(&identity.cluster));
         let store = LogStore::open(config, identity, Arc::clone(&disk), WriterSpawn::Thread);
@@ -56,7 +75,7 @@ impl Import {
             SnapshotCatalog::open(disk, snapshots, group, cluster, 1)?.write(head, &mut body)?;
             store.reset_to(boundary).await.map_err(io::Error::other)?;
         }
-        Ok(Self { store, term_seen: Term(0) })
+        Ok(Self { store, term_seen: Term(0), markers, recovered: None, founding: Founding::default() })
     }
 
     /// Keeps the log in `config.directory` and renames its replica to `config.replica_if_new`, durably. No
@@ -68,6 +87,8 @@ impl Import {
         term_seen: Term,
     ) -> io::Result<Self> {
         let lock = disk.lock(&config.directory)?;
+        let markers = Markers::in_directory(Arc::clone(&disk), &config.directory);
+        let recovered = Some(IdentityFile::read(&markers)?.unwrap_or_default().identity);
         let found = SuperblockFile::read(&*disk, &config.directory).map_err(io::Error::other)?;
         let (mut file, mut superblock) =
             found.filter(|(_, it)| it.identity == identity).ok_or_else(|| {
@@ -77,7 +98,30 @@ impl Import {
         file.write_promise(&superblock).map_err(io::Error::other)?;
         drop(lock);
         let store = LogStore::open(config, identity, disk, WriterSpawn::Thread).map_err(io::Error::other)?;
-        Ok(Self { store, term_seen })
+        Ok(Self { store, term_seen, markers, recovered, founding: Founding::default() })
+    }
+
+    #[must_use]
+    pub fn with_founding(self, founding: Founding) -> Self {
+        Self { founding, ..self }
+    }
+
+    fn new_identity(&self, term: Term) -> GroupIdentity {
+        // The replica id is new and random.
+        let (id, epoch, created_ms) =
+            (self.store.replica().0, epoch::of(term), self.founding.at.get().max(1));
+        let Some(old) = self.recovered else {
+            return GroupIdentity {
+                id,
+                epoch,
+                origin: id,
+                recoveries: 0,
+                restored_ms: created_ms,
+                created_ms,
+            };
+        };
+        let recoveries = (old.recoveries + u64::from(!self.founding.is_repeat)).max(1);
+        GroupIdentity { id, epoch, recoveries, created_ms: created_ms.max(old.created_ms), ..old }
     }
 
     /// An error where they do not continue the log, or would lie elsewhere than they did.
@@ -103,17 +147,20 @@ impl Import {
         self,
         peer_addr: String,
         commands: impl IntoIterator<Item = Bytes>,
-    ) -> io::Result<()> {
+    ) -> io::Result<GroupIdentity> {
         let last =
             self.store.last_id().ok_or_else(|| io::Error::other("there is no first entry to import"))?;
         let voted = Term(self.store.read_vote().map_or(0, |vote| vote.term));
-        // Members of the old group stop when they hear of a later epoch (`group::lineage`).
-        let first = epoch::next_first_term(last.term.max(voted).max(self.term_seen));
+        let first = epoch::next_first_term(last.term.max(voted).max(self.term_seen))
+            .max(epoch::FIRST_TERM_WITH_IDENTITY);
         let term = Term(first.get() + self.store.replica().0 % TERM_SPREAD);
         let node_id = self.store.identity().node.get();
         // First, because Raft requires that no entry has a higher term than the vote.
         let vote = VoteRecord { term: term.get(), node_id, committed: false };
         self.store.save_vote(vote).await.map_err(io::Error::other)?;
+        let identity = self.new_identity(term);
+        IdentityFile { identity, founding_members: self.founding.members }.write(&self.markers)?;
+        self.markers.remove(CONTESTED)?;
         let nodes = BTreeMap::from([(node_id, Node { addr: peer_addr, replica: self.store.replica() })]);
         let alone = Membership::new(vec![[node_id].into()], nodes).map_err(io::Error::other)?;
         let id = EntryId { term, index: last.index.next() };
@@ -126,6 +173,7 @@ impl Import {
             payload,
         }));
         self.store.append(entries, Box::new(drop)).await.map_err(io::Error::other)?;
-        self.store.close().await.map_err(io::Error::other)
+        self.store.close().await.map_err(io::Error::other)?;
+        Ok(identity)
     }
 }

@@ -2,6 +2,7 @@
 
 use ledgermq_common::{NodeId, Term};
 use ledgermq_proto::raft as proto;
+use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_proto::raft::join_response::{self, Standing as Wire};
 
 use crate::machine::EntryId;
@@ -9,7 +10,7 @@ use crate::raft::history::compare::Prefix;
 use crate::raft::wire::Address;
 use crate::store::ReplicaId;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Question {
     pub(crate) node: NodeId,
     pub(crate) replica: ReplicaId,
@@ -19,6 +20,9 @@ pub(crate) struct Question {
     pub(crate) prefix: Option<Prefix>,
     /// The caller wants no change of membership.
     pub(crate) only_compares: bool,
+    pub(crate) identity: Option<GroupIdentity>,
+    /// The caller's peer address.
+    pub(crate) address: String,
 }
 
 /// What a replica answers to one that wants to be a voter.
@@ -48,23 +52,40 @@ pub(crate) struct Answer {
     /// Zero from older releases.
     pub(crate) term: Term,
     pub(crate) committed: Option<EntryId>,
+    /// Older releases report none of the fields from here on.
+    pub(crate) identity: Option<GroupIdentity>,
+    pub(crate) last: Option<EntryId>,
+    pub(crate) members_index: Option<u64>,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) lists_caller: bool,
 }
 
 impl Question {
     /// The question of a replica without a log.
     pub(super) fn of_new(own: Address) -> Self {
-        Self { node: own.node, replica: own.replica, term: Term(0), prefix: None, only_compares: false }
+        Self {
+            node: own.node,
+            replica: own.replica,
+            term: Term(0),
+            prefix: None,
+            only_compares: false,
+            identity: None,
+            address: String::new(),
+        }
     }
 
-    pub(super) fn to_wire(self, own: Address, peer: NodeId) -> proto::JoinRequest {
+    pub(super) fn to_wire(&self, own: Address, peer: NodeId) -> proto::JoinRequest {
         proto::JoinRequest {
-            to: Some(Address { node: peer, replica: ReplicaId::default(), ..own }.into()),
+            to: Some(
+                Address { node: peer, replica: ReplicaId::default(), identity: self.identity, ..own }.into(),
+            ),
             node: self.node.get(),
             replica: self.replica.0,
             term: self.term.get(),
             prefix: self.prefix.map(|prefix| prefix.id.into()),
             prefix_chain: self.prefix.map_or(0, |prefix| prefix.chain),
             only_compares: self.only_compares,
+            address: self.address.clone(),
         }
     }
 }
@@ -77,6 +98,8 @@ impl From<proto::JoinRequest> for Question {
             term: Term(request.term),
             prefix: request.prefix.map(|id| Prefix { id: id.into(), chain: request.prefix_chain }),
             only_compares: request.only_compares,
+            identity: request.to.and_then(|to| to.identity),
+            address: request.address,
         }
     }
 }
@@ -92,7 +115,17 @@ impl Answer {
             Wire::HoldsPrefix(_) => Standing::HoldsPrefix,
         };
         let (replica, term) = (ReplicaId(response.replica), Term(response.term));
-        Some(Self { standing, replica, term, committed: response.committed.map(Into::into) })
+        Some(Self {
+            standing,
+            replica,
+            term,
+            committed: response.committed.map(Into::into),
+            identity: response.identity,
+            last: response.last.map(Into::into),
+            members_index: response.members_index,
+            leader: response.leader.map(NodeId),
+            lists_caller: response.lists_caller,
+        })
     }
 }
 
@@ -113,6 +146,11 @@ impl From<Answer> for proto::JoinResponse {
             replica: answer.replica.0,
             term: answer.term.get(),
             committed: answer.committed.map(Into::into),
+            identity: answer.identity,
+            last: answer.last.map(Into::into),
+            members_index: answer.members_index,
+            leader: answer.leader.map(NodeId::get),
+            lists_caller: answer.lists_caller,
         }
     }
 }

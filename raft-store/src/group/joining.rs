@@ -11,7 +11,7 @@
 //!
 //! | The peers answer | Done by the asker |
 //! |---|---|
-//! | all are blank, the asker too, and it has the lowest node id | it writes the first entry of the log, with the replica ids it was told |
+//! | all are blank, the asker too, and it has the lowest node id | it writes the first entry of the log, with the replica ids it was told, if it may (`bootstrap`) |
 //! | all are blank, the asker has a higher id | it waits to be written to |
 //! | some are blank and some do not answer | it waits: the silent one may hold the log of a group that lost its other directories |
 //! | one leads | what the leader says is told in the log; the leader does the next step |
@@ -50,7 +50,7 @@
 //! | Failure | Consequence |
 //! |---|---|
 //! | more directories are lost at once than the group can do without | nobody leads; nothing is acknowledged, and the blank ones do not begin anew while one that is not blank may come back |
-//! | all directories are lost | a new, empty group |
+//! | all directories are lost | a new, empty group, unless automatic bootstrap is off |
 //! | a member does not come up at the very first start | the group waits for it |
 
 use std::collections::BTreeMap;
@@ -60,14 +60,17 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use ledgermq_common::NodeId;
+use ledgermq_proto::raft::GroupIdentity;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::bootstrap::Bootstrap;
 use super::errors::ChangeMembersError;
 pub(crate) use super::join_messages::{Answer, Question, Standing};
 use super::lineage::{self, Finding};
+use super::sole_voter::Seat;
 use super::{Leadership, Member, status};
 use crate::machine::StateMachine;
 use crate::raft::history::History;
@@ -122,7 +125,7 @@ enum Step {
 }
 
 impl Admission {
-    pub(crate) async fn admit(&self, question: &Question) -> Standing {
+    pub(crate) async fn admit(&self, question: &Question, own: Option<GroupIdentity>) -> Standing {
         let Question { node, replica, .. } = *question;
         if self.store.is_blank() {
             return Standing::Blank(self.store.replica());
@@ -130,7 +133,7 @@ impl Admission {
         if self.leads().is_err() {
             return Standing::Follows;
         }
-        if let Some(standing) = self.compare_history(question).await {
+        if let Some(standing) = self.compare_history(question, own).await {
             return standing;
         }
         if question.only_compares {
@@ -365,18 +368,22 @@ pub(super) struct Peers {
 
 /// The outcome of one question to every peer.
 #[derive(Default)]
-struct Round {
-    answers: Vec<(Member, Answer)>,
+pub(super) struct Round {
+    pub(super) answers: Vec<(Member, Answer)>,
     /// With the reason, where a process at the peer's address rejected the question.
     unanswered: Vec<(Member, Option<String>)>,
 }
 
 impl Round {
+    /// A rejection counts: the process at that address has no replica of this group.
+    pub(super) fn has_response_of(&self, node: NodeId) -> bool {
+        self.answers.iter().any(|(peer, _)| peer.node == node)
+            || self.unanswered.iter().any(|(peer, reason)| peer.node == node && reason.is_some())
+    }
+
     fn leaders_word(&self) -> Option<&Standing> {
         let mut words = self.answers.iter().map(|(_, answer)| &answer.standing);
-        words.find(|word| {
-            matches!(word, Standing::Joining { .. } | Standing::Voter | Standing::Diverged { .. })
-        })
+        words.find(|word| matches!(word, Standing::Joining { .. } | Standing::Voter))
     }
 
     /// Names the peers that are configured as another node or for another cluster.
@@ -395,9 +402,12 @@ impl Round {
 }
 
 impl Peers {
-    /// Ends early when a leader has responded.
-    async fn ask(&self, question: &Question) -> Round {
-        let peers = self.links.members().into_iter().filter(|member| member.node != self.own.node);
+    /// Asks the members, and those of `others` that are none. Ends early when a leader has accepted the question.
+    async fn ask(&self, question: &Question, others: &[Member]) -> Round {
+        let members = self.links.members();
+        let others = others.iter().filter(|other| members.iter().all(|member| member.node != other.node));
+        let peers: Vec<Member> = members.iter().chain(others).cloned().collect();
+        let peers = peers.into_iter().filter(|member| member.node != self.own.node);
         let mut calls: FuturesUnordered<_> =
             peers.map(async |peer| (self.ask_one(peer.node, question).await, peer)).collect();
         let mut round = Round::default();
@@ -406,7 +416,8 @@ impl Peers {
         {
             match outcome {
                 Ok(answer) => round.answers.push((peer, answer)),
-                Err(reason) => round.unanswered.push((peer, reason)),
+                Err(reason) if members.contains(&peer) => round.unanswered.push((peer, reason)),
+                Err(_) => {}
             }
         }
         round.unanswered.sort_by_key(|(peer, _)| peer.node);
@@ -431,7 +442,7 @@ impl Peers {
 pub(super) async fn replace(peers: Peers, cluster: &str) {
     let mut told = Told::default();
     loop {
-        let round = peers.ask(&Question::of_new(peers.own)).await;
+        let round = peers.ask(&Question::of_new(peers.own), &[]).await;
         let standing = match round.leaders_word() {
             Some(Standing::Voter | Standing::Joining { is_known: true, .. }) => return,
             Some(Standing::Joining { doing, .. }) => doing.clone(),
@@ -484,6 +495,7 @@ pub(super) struct Joining {
     /// Whom it last followed is in its vote, also after a restart. So that says nothing.
     pub(super) leader_spoke: Arc<parking_lot::Mutex<Instant>>,
     pub(super) history: Arc<History>,
+    pub(super) bootstrap: Bootstrap,
 }
 
 impl Joining {
@@ -497,15 +509,25 @@ impl Joining {
 
     async fn ask_while_needed(self) {
         let (mut told, mut has_asked) = (Told::default(), false);
+        let (mut told_of_foreign, mut may_have_permit) = (Told::default(), true);
+        // Raft publishes the stored membership before it handles its first request.
+        drop(self.raft.with_raft_state(|_| ()).await);
         loop {
             self.history.note_progress().await;
+            if may_have_permit && !self.store.is_blank() {
+                self.history.remove_bootstrap_permit().await;
+                may_have_permit = false;
+            }
             let leads = self.leadership.borrow().leader == Some(self.peers.own.node);
+            let seat = Seat::of(&self.raft);
+            let waits_alone = seat.is_sole_voter && !seat.leads;
             // Where its predecessor is meant the node is not found (`raft::predecessor`).
             let is_voter = is_voter(&self.membership(), self.peers.own.node);
             let is_served = is_voter && (leads || self.leader_spoke.lock().elapsed() < LEADERLESS);
-            let is_settled = has_asked && is_served && self.history.conflict().is_none();
+            let is_settled = has_asked && is_served && !waits_alone && self.history.conflict().is_none();
             if is_settled && !leads {
                 self.history.set_rejection(None);
+                self.history.set_foreign_members(None);
                 sleep(LOOK_EVERY).await;
                 continue;
             }
@@ -520,20 +542,31 @@ impl Joining {
                 continue;
             }
             // A leader goes on asking, or it would never hear that its group was replaced.
-            let round = self.peers.ask(&self.question(is_settled || incomplete.is_some()).await).await;
-            let rejection = match self.check_lineage(&round.answers).await {
+            let question = self.question(is_settled || incomplete.is_some()).await;
+            // A group that replaces this one has the configured members, whatever the old roster says.
+            let others = if self.store.is_blank() { &[][..] } else { &self.bootstrap.options.configured };
+            let round = self.peers.ask(&question, others).await;
+            if seat.is_sole_voter && self.stop_if_outgrown(&round).await {
+                return;
+            }
+            let foreign = self.foreign_members(&round.answers);
+            let mut rejection = match self.check_lineage(&round.answers).await {
                 Finding::Stopped => return,
                 Finding::Rejected(reason) => Some(reason),
+                Finding::Nothing if waits_alone => self.obstacle_to_leading_alone(&round, seat),
                 Finding::Nothing if is_settled || round.leaders_word().is_some() => None,
                 Finding::Nothing => round.misconfiguration(&self.store.identity().cluster),
             };
+            self.history.set_may_lead_alone(waits_alone && rejection.is_none());
             self.history.set_takes_part(true);
             has_asked = true;
-            match &rejection {
-                Some(reason) => told.warn(&self.peers.own, reason),
-                None => told.tell(&self.peers.own, self.act_on(&round).await),
+            if rejection.is_none() {
+                rejection = self.act_on(&round).await.map(|doing| told.tell(&self.peers.own, doing)).err();
             }
+            told.warn(&self.peers.own, rejection.as_deref().unwrap_or_default());
+            told_of_foreign.warn(&self.peers.own, foreign.as_deref().unwrap_or_default());
             self.history.set_rejection(rejection);
+            self.history.set_foreign_members(foreign);
             sleep(if is_settled { LEADER_ASKS_EVERY } else { ASK_EVERY }).await;
         }
     }
@@ -551,7 +584,11 @@ impl Joining {
     async fn question(&self, only_compares: bool) -> Question {
         // A log that cannot be read stops the replica by itself.
         let prefix = if only_compares { None } else { self.history.required_prefix().await.ok().flatten() };
+        let mut listed = self.bootstrap.options.configured.iter().cloned().chain(self.peers.links.members());
+        let own = listed.find(|member| member.node == self.peers.own.node);
         Question {
+            identity: self.history.identity.get(),
+            address: own.map(|own| own.peer_addr).unwrap_or_default(),
             term: lineage::term_of(&self.store),
             prefix,
             only_compares,
@@ -559,13 +596,13 @@ impl Joining {
         }
     }
 
-    /// Bootstraps the group if it is new; returns what there is to tell the operator.
-    async fn act_on(&self, round: &Round) -> String {
+    /// Bootstraps the group if it is new; returns what there is to tell the operator, as an error if it needs action.
+    async fn act_on(&self, round: &Round) -> Result<String, String> {
         if let Some(Standing::Joining { doing, .. }) = round.leaders_word() {
-            return doing.clone();
+            return Ok(doing.clone());
         }
         if !self.store.is_blank() {
-            return String::new();
+            return Ok(String::new());
         }
         let silent: Vec<String> = round
             .unanswered
@@ -573,13 +610,13 @@ impl Joining {
             .map(|(peer, _)| format!("node {} at {}", peer.node, peer.peer_addr))
             .collect();
         if !silent.is_empty() {
-            return format!("this directory is new; waiting for {}", silent.join(" and "));
+            return Ok(format!("this directory is new; waiting for {}", silent.join(" and ")));
         }
         self.begin(&round.answers).await
     }
 
     /// The first entry of the log, if it is this replica's to write.
-    async fn begin(&self, answers: &[(Member, Answer)]) -> String {
+    async fn begin(&self, answers: &[(Member, Answer)]) -> Result<String, String> {
         let own = &self.peers.own;
         let mut nodes = BTreeMap::new();
         for member in self.peers.links.members() {
@@ -587,16 +624,11 @@ impl Joining {
             let replica = match answer.map(|(_, answer)| &answer.standing) {
                 Some(Standing::Blank(replica)) => *replica,
                 None if member.node == own.node => own.replica,
-                _ => return "this directory is new; the group has a log and no leader yet".to_owned(),
+                _ => return Ok("this directory is new; the group has a log and no leader yet".to_owned()),
             };
             nodes.insert(member.node.get(), Node { addr: member.peer_addr.clone(), replica });
         }
-        if nodes.keys().next() != Some(&own.node.get()) {
-            return String::new();
-        }
-        match self.raft.initialize(nodes).await {
-            Ok(()) => "bootstrapping the group".to_owned(),
-            Err(error) => format!("failed to bootstrap the group: {error}"),
-        }
+        let has_begun = self.bootstrap.run(nodes).await?;
+        Ok(if has_begun { "bootstrapping the group".to_owned() } else { String::new() })
     }
 }

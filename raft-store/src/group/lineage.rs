@@ -1,35 +1,30 @@
-//! Decides which log stays when two replicas of a group have different histories (ADR 0042).
+//! Decides which log stays when two replicas have different histories (ADR 0077).
 //!
-//! A replica that has just started, or hears from no leader, tells its peers its term and the committed prefix
-//! of its log. A leader compares them with its own, and admits nobody whose history differs.
+//! A replica that has just started, or hears from no leader, tells its peers its group identity and the committed
+//! prefix of its log. A leader compares them with its own, and admits nobody whose history differs.
 //!
 //! | A peer responds | The replica |
 //! |---|---|
-//! | with a term of a later epoch | stops: `recover` or `restore` has replaced its group |
-//! | as a leader with a confirmed quorum that lacks the prefix, and one of the two knows the other as a member | stops: the group has lost those entries |
-//! | likewise, but neither knows the other | keeps its log, stays out and is not ready: it cannot tell which group is the mistake |
+//! | for a group that supersedes its own and lists this node | sets its log aside: `recover` or `restore` has replaced the group |
+//! | for any other group | ignores that peer, and reports it |
+//! | as a leader that lacks the prefix, and a quorum of the replica's committed membership follows that leader | sets its log aside: the group has lost those entries |
+//! | likewise, without that quorum | keeps its log, stays out and is not ready |
 //!
-//! A replica that could serve without asking anybody also stops when it is contradicted:
-//!
-//! | Found | Cause |
-//! |---|---|
-//! | it bootstrapped its group, and a leader from outside that group addresses another replica of its node | the node lost its disk after the group had grown |
-//! | it is the only voter, and a leader with another history addresses it | the node was rolled back to before the group had grown |
+//! [`sole_voter`](super::sole_voter) has the rules for a replica that is its own quorum.
 
 use std::time::Duration;
 
 use ledgermq_common::{LogIndex, NodeId, Term};
+use ledgermq_proto::raft::GroupIdentity;
 use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::timeout;
 
 use super::Member;
 use super::joining::{Admission, Answer, Joining, Question, Standing};
+use super::sole_voter::Seat;
 use crate::epoch;
 use crate::raft::history::History;
 use crate::raft::history::compare::{self, Comparison};
-use crate::raft::server::Raft;
-use crate::raft::vocabulary::Vote;
 use crate::store::LogStore;
 
 /// A leader waits this long for its quorum to confirm it; with a round trip, less than the caller waits.
@@ -41,12 +36,22 @@ pub(crate) fn term_of(store: &LogStore) -> Term {
     Term(store.read_vote().map_or(0, |vote| vote.term))
 }
 
+/// A peer of an older release reports only its term.
+fn identity_of_peer(reported: Option<GroupIdentity>, term: Term) -> Option<GroupIdentity> {
+    reported
+        .or((term > Term(0)).then(|| GroupIdentity { epoch: epoch::of(term), ..GroupIdentity::default() }))
+}
+
 impl Admission {
     /// Returns `None` if nothing speaks against admitting the caller, and otherwise the response to it.
-    pub(super) async fn compare_history(&self, question: &Question) -> Option<Standing> {
+    pub(super) async fn compare_history(
+        &self,
+        question: &Question,
+        own: Option<GroupIdentity>,
+    ) -> Option<Standing> {
         let logged = self.membership().get_node(&question.node.get()).map(|node| node.replica);
         let is_known = logged == Some(question.replica);
-        if question.term > Term(0) && epoch::of(question.term) != epoch::of(term_of(&self.store)) {
+        if GroupIdentity::are_different(own, identity_of_peer(question.identity, question.term)) {
             return Some(Standing::Diverged { is_known: false });
         }
         let prefix = question.prefix?;
@@ -76,51 +81,100 @@ pub(super) enum Finding {
 }
 
 impl Joining {
+    pub(super) fn is_foreign(&self, answer: &Answer) -> bool {
+        GroupIdentity::are_different(
+            self.history.identity.get(),
+            identity_of_peer(answer.identity, answer.term),
+        )
+    }
+
+    fn is_superseded_by(&self, answer: &Answer) -> bool {
+        let both = identity_of_peer(answer.identity, answer.term).zip(self.history.identity.get());
+        // An older release does not say whom it lists.
+        (answer.lists_caller || answer.identity.is_none())
+            && !self.store.is_blank()
+            && both.is_some_and(|(theirs, own)| theirs.supersedes(&own))
+    }
+
     pub(super) async fn check_lineage(&self, answers: &[(Member, Answer)]) -> Finding {
-        let (own_epoch, membership) = (epoch::of(term_of(&self.store)), self.membership());
-        let is_member = |peer: NodeId, answer: &Answer| {
-            membership.get_node(&peer.get()).is_some_and(|node| node.replica == answer.replica)
-        };
-        let mut finding = Finding::Nothing;
-        for (peer, answer) in answers {
-            let node = peer.node;
-            let cause = if !self.store.is_blank() && epoch::of(answer.term) > own_epoch {
-                format!(
-                    "node {node} belongs to a group that `ledgermq recover` or `restore` made in place of this one"
-                )
-            } else if let Standing::Diverged { is_known } = answer.standing {
-                if epoch::of(answer.term) < own_epoch {
-                    continue;
-                }
-                if !is_known && !is_member(node, answer) {
-                    finding = Finding::Rejected(format!(
-                        "node {node} at {} leads another group of the same name, which does not have this \
-                         replica's log; stop the nodes whose data is wrong, and start them on empty directories",
-                        peer.peer_addr
-                    ));
-                    continue;
-                }
-                format!(
-                    "leader {node} lacks committed entries of this log, as after disks are restored from snapshots"
-                )
-            } else {
-                if is_member(node, answer) {
-                    self.history.peer_committed(node, answer.committed);
+        let rejects = |answer: &Answer| matches!(answer.standing, Standing::Diverged { .. });
+        // Only a leader compares logs, so it is preferred.
+        let successors = answers.iter().filter(|(_, answer)| self.is_superseded_by(answer));
+        if let Some((Member { node, .. }, _)) = successors.max_by_key(|(_, answer)| rejects(answer)) {
+            let cause = format!(
+                "node {node} belongs to a group that `ledgermq recover` or `restore` made in place of this one"
+            );
+            return self.yield_to(*node, &cause).await;
+        }
+        let (membership, mut finding) = (self.membership(), Finding::Nothing);
+        for (Member { node, peer_addr }, answer) in answers.iter().filter(|(_, of)| !self.is_foreign(of)) {
+            if !rejects(answer) {
+                if membership.get_node(&node.get()).is_some_and(|known| known.replica == answer.replica) {
+                    self.history.peer_committed(*node, answer.committed);
                 }
                 continue;
-            };
-            self.history.set_takes_part(false);
-            // Only a leader compares logs, and a follower of its epoch may have responded first.
-            let leads = |of: &Answer| {
-                matches!(of.standing, Standing::Diverged { .. })
-                    && epoch::of(of.term) == epoch::of(answer.term)
-            };
-            let leader = answers.iter().find(|(_, of)| leads(of)).map_or(node, |(peer, _)| peer.node);
-            let first = timeout(SEARCH_WITHIN, self.first_entry_lacking_on(leader)).await.ok().flatten();
-            stop(&self.history, &self.store, &cause, first).await;
-            return Finding::Stopped;
+            }
+            let cause = format!(
+                "leader {node} at {peer_addr} lacks committed entries of this log, as after disks are restored \
+                 from snapshots"
+            );
+            if self.quorum_follows(*node, answer, answers).await {
+                return self.yield_to(*node, &cause).await;
+            }
+            finding = Finding::Rejected(format!(
+                "{cause}. No quorum of this log's voters follows that leader, so the log is kept. Start the other \
+                 members; if this persists, stop the nodes whose data is wrong, save their messages with `ledgermq \
+                 export`, and start them on empty data directories"
+            ));
         }
         finding
+    }
+
+    /// Whether a quorum of this replica's committed membership has committed entries of `leader`.
+    async fn quorum_follows(&self, leader: NodeId, led: &Answer, answers: &[(Member, Answer)]) -> bool {
+        if Seat::of(&self.raft).was_always_alone() {
+            return led.standing == Standing::Diverged { is_known: true };
+        }
+        let committed =
+            self.raft.with_raft_state(|state| state.membership_state.committed().membership().clone());
+        let Ok(membership) = committed.await else { return false };
+        let follows = |voter: &&u64| {
+            answers.iter().any(|(peer, answer)| {
+                peer.node.get() == **voter
+                    && membership.get_node(voter).is_some_and(|known| known.replica == answer.replica)
+                    && answer.committed.is_some_and(|committed| committed.term == led.term)
+                    && (answer.leader == Some(leader) || answer.identity.is_none())
+            })
+        };
+        let sets = membership.get_joint_config();
+        !sets.is_empty() && sets.iter().all(|voters| 2 * voters.iter().filter(follows).count() > voters.len())
+    }
+
+    /// Describes the members whose replicas belong to another group.
+    pub(super) fn foreign_members(&self, answers: &[(Member, Answer)]) -> Option<String> {
+        let (own, members) = (self.history.identity.get()?, self.peers.links.members());
+        let foreign =
+            answers.iter().filter(|(peer, _)| members.contains(peer)).filter_map(|(peer, answer)| {
+                let theirs =
+                    identity_of_peer(answer.identity, answer.term).filter(|it| it.differs_from(&own))?;
+                Some(format!("node {} at {} has the group identity {theirs}", peer.node, peer.peer_addr))
+            });
+        let foreign: Vec<String> = foreign.collect();
+        (!foreign.is_empty()).then(|| {
+            format!(
+                "{}, and this replica has {own}: they come from different bootstraps, restores or recoveries, and \
+                 exchange no data. Correct the addresses, or stop the nodes whose data is wrong, save their \
+                 messages with `ledgermq export`, and start them on empty data directories",
+                foreign.join(", ")
+            )
+        })
+    }
+
+    async fn yield_to(&self, peer: NodeId, cause: &str) -> Finding {
+        self.history.set_takes_part(false);
+        let first = timeout(SEARCH_WITHIN, self.first_entry_lacking_on(peer)).await.ok().flatten();
+        set_aside(&self.history, &self.store, cause, first).await;
+        Finding::Stopped
     }
 
     /// Bisects the local log. Returns `None` if `peer` cannot tell, and the index after the last entry if it
@@ -145,37 +199,13 @@ impl Joining {
     }
 }
 
-/// Stops a replica that leads or could lead by itself, if the request of the leader `vote` proves that its node
-/// belongs to a larger group. `is_addressed` says whether the request was meant for this replica.
-pub(crate) async fn stop_if_superseded(
-    raft: &Raft,
-    store: &LogStore,
+/// Stops the replica, so that its owner renames the log and joins with an empty one.
+pub(super) async fn set_aside(
     history: &History,
-    vote: &Vote,
-    is_addressed: bool,
+    store: &LogStore,
+    cause: &str,
+    first_lacking: Option<LogIndex>,
 ) {
-    let (own, leader) = (store.identity().node.get(), vote.leader_id.voted_for);
-    let is_superseded = {
-        let metrics = raft.server_metrics();
-        let stored = &metrics.borrow_watched().membership_config;
-        let is_first = stored.log_id().as_ref().is_some_and(|id| id.index == 0);
-        let (voters, membership) = (stored.voter_ids().collect::<Vec<_>>(), stored.membership());
-        match is_addressed {
-            true => voters == [own] && history.conflict().is_some(),
-            false => is_first && voters.contains(&own) && membership.get_node(&leader).is_none(),
-        }
-    };
-    if is_superseded && history.takes_part() {
-        let cause = format!(
-            "node {leader} leads a group of the same name that has this node as a member and does not have this \
-             log; this node lost its disk or was rolled back, and groups.members in its configuration lacks the \
-             other members"
-        );
-        stop(history, store, &cause, None).await;
-    }
-}
-
-async fn stop(history: &History, store: &LogStore, cause: &str, first_lacking: Option<LogIndex>) {
     let last = store.last_id().map_or(LogIndex(0), |last| last.index);
     let first = first_lacking.unwrap_or_else(|| store.oldest_index());
     let consequence = match first > last {

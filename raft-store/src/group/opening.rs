@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::config::{Environment, GroupConfig, Timings};
+use super::bootstrap::Bootstrap;
+use super::config::{Environment, GroupConfig, StartOptions, Timings};
 use super::errors::OpenGroupError;
 use super::heartbeats::Heartbeats;
 use super::joining::{self, Admission, Joining, Peers};
@@ -34,7 +35,7 @@ use crate::offload::Offload;
 use crate::raft::contact::Contact;
 use crate::raft::election::ElectionTimer;
 use crate::raft::history::History;
-use crate::raft::history::markers::Markers;
+use crate::raft::history::markers::{CONTESTED, Markers};
 use crate::raft::links::Links;
 use crate::raft::log_storage::{LogStorage, PurgePermit};
 use crate::raft::membership::MembershipFile;
@@ -91,6 +92,7 @@ pub(super) async fn open(
     config: GroupConfig,
     machine: Arc<dyn StateMachine>,
     environment: Environment,
+    options: StartOptions,
 ) -> Result<Inner, OpenGroupError> {
     let addresses = addresses(&config)?;
     let raft_config = raft_config(&config)?;
@@ -99,6 +101,10 @@ pub(super) async fn open(
     let files = markers.clone();
     if let Some(reason) = offload.run(move || files.diverged()).await? {
         return Err(OpenGroupError::Diverged { reason });
+    }
+    let files = markers.clone();
+    if let Some(reason) = offload.run(move || files.contested()).await? {
+        return Err(OpenGroupError::Contested { reason, marker: config.store.directory.join(CONTESTED) });
     }
     let store = open_store(&config, &environment, offload).await?;
     let was_blank = store.is_blank();
@@ -146,7 +152,9 @@ pub(super) async fn open(
         applied: recovered.applied,
         membership: recovered.membership,
     };
-    let links = Arc::new(Links::new(Arc::clone(&environment.connect), config.members.clone()));
+    let links = Arc::new(Links::new(Arc::clone(&environment.connect), options.configured.clone()));
+    // The links keep the addresses of former members.
+    links.set_members(config.members.clone());
     let rooms = Arc::new(PeerRooms::default());
     let grows = store.clone();
     let log_end = move || grows.end_at_a_glance().get();
@@ -167,9 +175,16 @@ pub(super) async fn open(
         history: Arc::clone(&history),
     };
     let storage = LogStorage::new(store.clone(), Arc::clone(&permit)).opening(Arc::clone(&progress), pace);
-    let start =
-        start_raft(own, raft_config, network.clone(), storage, applier, Arc::clone(&progress), addresses);
+    let start = start_raft(own, raft_config, network.clone(), storage, applier, Arc::clone(&progress));
     let raft = Runtime::scope(environment.seed, start).await?;
+    let bootstrap =
+        Bootstrap { raft: raft.clone(), history: Arc::clone(&history), replica: own.replica, options };
+    // With other members, or with a permit to wait for, `joining` finds out whether the group is new.
+    if addresses.len() == 1 && bootstrap.options.auto_bootstrap {
+        let nodes = addresses.into_iter().map(|(id, addr)| (id, Node { addr, replica: own.replica }));
+        let begun = Runtime::scope(environment.seed, bootstrap.run(nodes.collect()));
+        begun.await.map_err(|reason| OpenGroupError::Raft { reason })?;
+    }
 
     let (stopping, stopping_seen) = watch::channel(false);
     let (leadership, leadership_seen) = watch::channel(Leadership::default());
@@ -216,6 +231,7 @@ pub(super) async fn open(
         raft: raft.clone(),
         links: Arc::clone(&links),
         contact: Arc::clone(&contact),
+        history: Arc::clone(&history),
         timings: config.timings.clone(),
         seed: environment.seed,
     };
@@ -284,6 +300,7 @@ pub(super) async fn open(
         leadership: leadership_seen.clone(),
         leader_spoke: Arc::clone(&leader_spoke),
         history: Arc::clone(&history),
+        bootstrap,
     };
     tasks.spawn(joining.run(stopping_seen.clone()));
     let admission = Admission {
@@ -308,6 +325,7 @@ pub(super) async fn open(
         contact,
         leader_spoke,
         history,
+        was_blank_at: was_blank.then(Instant::now),
         stopping: stopping_seen.clone(),
     });
     let changing = Arc::clone(&port);
@@ -347,7 +365,13 @@ pub(super) async fn replace(config: &GroupConfig, environment: &Environment) -> 
 }
 
 fn address_of(config: &GroupConfig, replica: ReplicaId) -> Address {
-    Address { cluster: cluster_hash(&config.cluster), group: config.group, node: config.node, replica }
+    Address {
+        cluster: cluster_hash(&config.cluster),
+        group: config.group,
+        node: config.node,
+        replica,
+        identity: None,
+    }
 }
 
 fn addresses(config: &GroupConfig) -> Result<BTreeMap<u64, String>, OpenGroupError> {
@@ -439,7 +463,7 @@ async fn open_catalog(
 ) -> Result<Arc<SnapshotCatalog>, OpenGroupError> {
     let (disk, directory) = (Arc::clone(&environment.disk), config.store.directory.join(SNAPSHOTS_DIRECTORY));
     let kept_max = config.retention.snapshots_kept_max;
-    let open = move || SnapshotCatalog::open(disk, directory, own.group, own.cluster, kept_max);
+    let open = move || SnapshotCatalog::open(disk, directory, own.group, own.cluster, kept_max)?.fully_read();
     Ok(Arc::new(offload.run(open).await?))
 }
 
@@ -450,7 +474,6 @@ async fn start_raft(
     storage: LogStorage,
     applier: Applier,
     progress: Arc<ApplyProgress>,
-    addresses: BTreeMap<u64, String>,
 ) -> Result<Raft, OpenGroupError> {
     let failed = |error: &dyn std::fmt::Display| OpenGroupError::Raft { reason: error.to_string() };
     let raft = Raft::build(own.node.get(), config, network, storage, applier)
@@ -458,13 +481,6 @@ async fn start_raft(
         .map_err(|error| failed(&error))?;
     progress.is_running.store(true, Ordering::Release);
     raft.run();
-    // With others it is for `joining` to find out whether the group is new.
-    let is_alone = addresses.len() == 1;
-    if is_alone && !raft.is_initialized().await.map_err(|error| failed(&error))? {
-        let node = |(id, addr)| (id, Node { addr, replica: own.replica });
-        let members: BTreeMap<u64, Node> = addresses.into_iter().map(node).collect();
-        raft.initialize(members).await.map_err(|error| failed(&error))?;
-    }
     Ok(raft)
 }
 

@@ -6,6 +6,7 @@
 //! | a snapshot behind the end of the log | an installation was interrupted: the log goes on behind it, the state is restored from it |
 //! | state older than the log's first entry, or none although there is a snapshot | restored from the newest snapshot that verifies |
 //! | that snapshot is of a later version | refused by name |
+//! | a snapshot cannot be read | refused with its path; nothing is deleted |
 //! | state newer than the durable log | refused: the owner rebuilds the state ([`OpenGroupError::StateAheadOfLog`]) |
 //! | anything else | the state as it is; Raft applies what is committed behind it |
 
@@ -82,8 +83,8 @@ fn restore_newest(
             Ok(()) => return Ok(Some(id)),
             Err(error) if Newer::of(&error).is_some() || lacks_room(&error) => return Err(error.into()),
             Err(error) => {
-                tracing::warn!(index = %id.index, %error, "failed to restore a snapshot; trying an older one");
                 catalog.discard(id.index, &error)?;
+                tracing::warn!(index = %id.index, %error, "failed to restore a snapshot; trying an older one");
             }
         }
     }

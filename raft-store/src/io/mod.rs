@@ -106,3 +106,8 @@ pub trait DiskFile: Debug + Send + Sync {
         self.write_vectored_at(&[IoSlice::new(bytes)], at)
     }
 }
+
+/// Adds the path to an error, and keeps its kind.
+pub(crate) fn unreadable(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
+}

@@ -59,6 +59,7 @@ struct World {
     fail_at: Option<(u64, io::ErrorKind)>,
     /// The next sync of a file whose name ends like this fails.
     fail_sync_of: Option<&'static str>,
+    denied: Option<PathBuf>,
     cut_at: Option<u64>,
     /// The power went off at `cut_at` and everything fails until `cut_power` restores it.
     dark: bool,
@@ -107,6 +108,7 @@ impl SimulatedDisk {
             failures: 0,
             fail_at: None,
             fail_sync_of: None,
+            denied: None,
             cut_at: None,
             dark: false,
             capacity_bytes: u64::MAX,
@@ -146,6 +148,11 @@ impl SimulatedDisk {
     /// The operation with this number fails, once.
     pub fn fail_at(&self, operation: u64, kind: io::ErrorKind) {
         self.0.lock().fail_at = Some((operation, kind));
+    }
+
+    /// This file cannot be opened, as if it belonged to another user.
+    pub fn deny_opening(&self, path: Option<&Path>) {
+        self.0.lock().denied = path.map(Path::to_owned);
     }
 
     /// The next sync of a file whose name ends like this fails, once. `None`: none does.
@@ -415,6 +422,9 @@ impl Disk for SimulatedDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let world = self.0.lock();
+        if world.denied.as_deref() == Some(path) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         world.alive(world.life)?;
         let id = *world.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(self.file(id, world.life))

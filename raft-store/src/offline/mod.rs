@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use ledgermq_common::{FeatureLevel, GroupId, LogIndex, NodeId, PhysicalOffset, Term};
+use ledgermq_proto::raft::JoinRequest;
 
 pub use self::patch::{Fetched, FramesWanted, Patch, PatchError, read_frames};
 pub use self::walk::{Damage, Step, Walk};
@@ -28,6 +29,7 @@ use crate::machine::{EntryId, SnapshotReader};
 use crate::raft::history::markers::Markers;
 use crate::raft::membership;
 use crate::raft::vocabulary::Membership;
+use crate::raft::wire::{Address, cluster_hash};
 use crate::segment::{self, HeaderError, SegmentHeader, SegmentOwner};
 use crate::snapshot::{SnapshotCatalog, SnapshotFile};
 use crate::store::{EntryKind, Identity, OpenError, ReplicaId, StoredEntry};
@@ -307,4 +309,16 @@ fn read_header(disk: &dyn Disk, path: &Path) -> Result<Option<SegmentHeader>, Op
 fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> OpenError + use<> {
     let file = file.to_owned();
     move |source| OpenError::Io { operation, file, source }
+}
+
+/// A `Join` request that changes nothing in any release, because its sender cannot be a member.
+pub fn inquiry(cluster: &str, group: GroupId, node: NodeId) -> JoinRequest {
+    let to = Address {
+        cluster: cluster_hash(cluster),
+        group,
+        node,
+        replica: ReplicaId::default(),
+        identity: None,
+    };
+    JoinRequest { to: Some(to.into()), node: u64::MAX, only_compares: true, ..JoinRequest::default() }
 }

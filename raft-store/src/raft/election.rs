@@ -5,7 +5,8 @@
 //!    pre-vote changes no term and cancels no vote request in flight, so a slow election is never cut short.
 //! 3. A replica that grants a pre-vote gives way to that candidate.
 //! 4. A replica that grants a vote neither campaigns nor grants a pre-vote until the winner has had time to
-//!    announce itself. That time follows the replica's own disk and doubles with each term that fails.
+//!    announce itself. That time follows the replica's own disk and doubles with each term that fails;
+//!    both parts have an upper limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contact::Contact;
+use super::history::History;
 use super::links::Links;
 use super::server::Raft;
 use super::vocabulary::{Consensus, log_id};
@@ -65,6 +67,7 @@ pub(crate) struct ElectionTimer {
     pub(crate) raft: Raft,
     pub(crate) links: Arc<Links>,
     pub(crate) contact: Arc<Contact>,
+    pub(crate) history: Arc<History>,
     pub(crate) timings: Timings,
     pub(crate) seed: u64,
 }
@@ -84,6 +87,7 @@ impl ElectionTimer {
                 && state.membership_state.effective().voter_ids().eq([own])
         });
         if is_only_voter.await? {
+            self.history.wait_until_taking_part().await;
             self.campaign(&mut random).await?;
         }
         loop {
@@ -141,7 +145,14 @@ impl ElectionTimer {
     /// One pre-vote round; openraft goes on to the vote if it succeeds. Does nothing on a learner.
     async fn campaign(&self, random: &mut SmallRng) -> Result<(), Fatal<Consensus>> {
         self.contact.begin_round(|rounds| self.round_interval(rounds, random));
-        let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+        let own = *self.raft.node_id();
+        let state = self.raft.with_raft_state(move |state| {
+            (*state.vote_ref(), state.membership_state.effective().voter_ids().eq([own]))
+        });
+        let (vote, is_only_voter) = state.await?;
+        if is_only_voter && !self.history.may_lead_alone() {
+            return Ok(());
+        }
         let leader = vote.leader_id.voted_for;
         if vote.committed && leader != *self.raft.node_id() {
             // A transfer to another node only ends openraft's lease, under which it would not campaign.

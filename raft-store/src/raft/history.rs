@@ -13,6 +13,7 @@
 //! None of them changes the outcome of a request while all disks keep what they synced.
 
 pub(crate) mod compare;
+pub(crate) mod identity;
 pub(crate) mod markers;
 
 use std::io;
@@ -27,7 +28,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use self::compare::{Claim, Prefix};
-use self::markers::Markers;
+use self::identity::OwnIdentity;
+use self::markers::{BOOTSTRAP_PERMIT, CONTESTED, DIVERGED, Markers};
 use super::state_machine::ApplyProgress;
 use super::vocabulary::{Consensus, Vote, entry_id};
 use crate::defects::{self, Defect};
@@ -58,10 +60,16 @@ struct Known {
     conflict: Option<Conflict>,
     /// Why the peers do not admit this replica.
     rejection: Option<String>,
+    /// Names the members that belong to another group.
+    foreign_members: Option<String>,
+    /// No peer contradicts a log whose only voter is this replica.
+    may_lead_alone: bool,
+    is_stopped: bool,
     rollbacks: u64,
 }
 
 pub(crate) struct History {
+    pub(crate) identity: OwnIdentity,
     store: LogStore,
     progress: Arc<ApplyProgress>,
     markers: Markers,
@@ -82,10 +90,13 @@ impl History {
         let lost = offload.run(move || files.rolled_back()).await?;
         let takes_part = watch::Sender::new(store.is_blank());
         let known = Mutex::new(Known { lost, ..Known::default() });
-        Ok(Self { store, progress, markers, offload, takes_part, known })
+        let identity = OwnIdentity::open(store.clone(), markers.clone(), offload).await?;
+        Ok(Self { identity, store, progress, markers, offload, takes_part, known })
     }
 
     pub(crate) fn set_takes_part(&self, takes_part: bool) {
+        let known = self.known.lock();
+        let takes_part = takes_part && !known.is_stopped;
         self.takes_part.send_if_modified(|now| std::mem::replace(now, takes_part) != takes_part);
     }
 
@@ -97,6 +108,36 @@ impl History {
         if !self.takes_part() {
             // The sender is a field of `self`, so the channel cannot close.
             drop(self.takes_part.subscribe().wait_for(|takes_part| *takes_part).await);
+        }
+    }
+
+    pub(crate) fn set_may_lead_alone(&self, may_lead_alone: bool) {
+        self.known.lock().may_lead_alone = may_lead_alone;
+    }
+
+    /// A sole voter asks nobody for a vote, so its own candidacy is checked here.
+    pub(crate) fn may_lead_alone(&self) -> bool {
+        let is_confirmed = self.known.lock().may_lead_alone;
+        is_confirmed
+            && self.takes_part()
+            && self.conflict().is_none()
+            && self.check_vote(self.store.identity().node, self.store.last_id()).is_ok()
+    }
+
+    pub(crate) async fn has_bootstrap_permit(&self) -> bool {
+        let markers = self.markers.clone();
+        let found = self.offload.run(move || markers.has_bootstrap_permit()).await;
+        found
+            .inspect_err(|error| tracing::warn!(%error, "failed to look for the bootstrap permit"))
+            .unwrap_or(false)
+    }
+
+    pub(crate) async fn remove_bootstrap_permit(&self) {
+        let markers = self.markers.clone();
+        if self.has_bootstrap_permit().await
+            && let Err(error) = self.offload.run(move || markers.remove(BOOTSTRAP_PERMIT)).await
+        {
+            tracing::warn!(%error, "failed to remove the bootstrap permit");
         }
     }
 
@@ -247,13 +288,38 @@ impl History {
 
     /// Stops the replica for good: its owner sets the directory aside and joins with an empty one.
     pub(crate) async fn stop_diverged(&self, reason: String) {
-        self.set_takes_part(false);
-        let (markers, line) = (self.markers.clone(), reason.clone());
-        if let Err(error) = self.offload.run(move || markers.mark_diverged(&line)).await {
-            // The next start finds the divergence again.
-            tracing::error!(%error, "failed to persist the divergence marker");
+        self.stop(DIVERGED, reason).await;
+    }
+
+    /// Stops the replica until the operator has decided which history is right.
+    pub(crate) async fn stop_contested(&self, reason: String) {
+        self.stop(CONTESTED, reason).await;
+    }
+
+    async fn stop(&self, marker: &'static str, reason: String) {
+        if std::mem::replace(&mut self.known.lock().is_stopped, true) {
+            return;
         }
-        self.store.poison("history check", reason);
+        self.set_takes_part(false);
+        let (markers, store) = (self.markers.clone(), self.store.clone());
+        // One job, so that it completes even if the peer's call that led here is cancelled.
+        let stopped = self.offload.run(move || {
+            let written = markers.write(marker, &reason);
+            store.poison("history check", reason);
+            written
+        });
+        if let Err(error) = stopped.await {
+            // The next start finds the conflict again.
+            tracing::error!(%error, marker, "failed to persist a marker");
+        }
+    }
+
+    pub(crate) fn set_foreign_members(&self, report: Option<String>) {
+        self.known.lock().foreign_members = report;
+    }
+
+    pub(crate) fn foreign_members(&self) -> Option<String> {
+        self.known.lock().foreign_members.clone()
     }
 
     pub(crate) fn set_rejection(&self, rejection: Option<String>) {

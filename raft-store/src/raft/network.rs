@@ -101,7 +101,12 @@ impl Network {
         let target = node_of(target);
         PeerClient {
             links: self.links.to(target.get(), &node.addr),
-            to: Address { node: target, replica: node.replica, ..self.own },
+            to: Address {
+                node: target,
+                replica: node.replica,
+                identity: self.history.identity.get(),
+                ..self.own
+            },
             appends,
             offload: self.offload,
             machine: Arc::clone(&self.machine),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | another cluster, or another node at this address | FAILED_PRECONDITION; the caller tries again later |
 //! | another replica of this node: its directory was lost, and what is here never voted or acknowledged as that one | likewise |
+//! | a group with another identity | likewise |
 //! | a vote or an append that `history` rejects | likewise |
 //! | a group that is not (yet) open here | UNAVAILABLE |
 //! | a group that stopped | UNAVAILABLE |
@@ -37,9 +38,10 @@ use super::vocabulary::{Consensus, Payload, Runtime, Vote, entry_id, log_id};
 use super::wire::{self, Address, MalformedMessage};
 use crate::defects::{self, Defect};
 use crate::frame;
-use crate::group::Group;
 use crate::group::joining::{Admission, Answer, Question};
 use crate::group::lineage;
+use crate::group::sole_voter::Seat;
+use crate::group::{Group, Member};
 use crate::machine::EntryId;
 use crate::offload::Offload;
 use crate::snapshot::{Incoming, SnapshotCatalog, SnapshotFile};
@@ -73,6 +75,8 @@ pub(crate) struct GroupPort {
     /// When a leader spoke to this replica last, or it began to run.
     pub(crate) leader_spoke: Arc<Mutex<Instant>>,
     pub(crate) history: Arc<History>,
+    /// When the replica was opened, if its log was blank then.
+    pub(crate) was_blank_at: Option<Instant>,
     /// True once the group shuts down; ends the watches of its followers.
     pub(crate) stopping: watch::Receiver<bool>,
 }
@@ -91,18 +95,28 @@ impl GroupPort {
     async fn accept(&self, message: proto::AppendRequest) -> Result<AppendEntriesRequest<Consensus>, Status> {
         let previous_chain = message.previous_chain;
         let request = wire::append_from_wire(message, Own::of(&self.store))?;
-        if let Err(rejected) = self.history.check_append(&request, previous_chain).await {
-            self.stop_if_superseded(&request.vote, true).await;
-            return Err(rejected);
-        }
+        self.history.check_append(&request, previous_chain).await?;
         Ok(request)
     }
 
-    async fn stop_if_superseded(&self, vote: &Vote, is_addressed: bool) {
-        lineage::stop_if_superseded(&self.raft, &self.store, &self.history, vote, is_addressed).await;
+    async fn answer(&self, question: &Question) -> Answer {
+        let standing = self.admission.admit(question, self.history.identity.get()).await;
+        let vote = self.store.read_vote().filter(|vote| vote.committed && self.history.conflict().is_none());
+        let caller = Member { node: question.node, peer_addr: question.address.clone() };
+        Answer {
+            standing,
+            replica: self.address.replica,
+            term: lineage::term_of(&self.store),
+            committed: self.store.read_committed(),
+            identity: self.history.identity.get(),
+            last: self.store.last_id(),
+            members_index: Seat::of(&self.raft).members_index,
+            leader: vote.map(|vote| NodeId(vote.node_id)),
+            lists_caller: self.admission.links.members().contains(&caller),
+        }
     }
 
-    fn is_voter(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.voter_ids().any(|voter| voter == self.address.node.get())
@@ -157,6 +171,7 @@ impl PeerServer {
                 port.address.replica, meant.node, meant.replica
             )));
         }
+        port.history.identity.check(meant.identity)?;
         Ok(port)
     }
 
@@ -165,13 +180,17 @@ impl PeerServer {
         &self,
         to: Option<proto::Addressee>,
         ballot: Option<proto::Ballot>,
+        committed: Option<proto::EntryId>,
     ) -> Result<Arc<GroupPort>, Status> {
-        let port = self.port(to);
-        if port.is_err() {
-            let other = self.port_of_node(wire::address(to)?)?;
-            other.stop_if_superseded(&wire::vote_from_wire(ballot)?, false).await;
+        let (meant, vote) = (wire::address(to)?, wire::vote_from_wire(ballot)?);
+        let found = self.port_of_node(meant)?;
+        if found.address.replica != meant.replica {
+            found.note_leader_of_other_replica(vote.leader_id.voted_for, meant.identity).await;
         }
-        port
+        let port = self.port(to)?;
+        port.history.identity.adopt(meant.identity).await?;
+        port.note_leader(&vote, committed.map(Into::into)).await;
+        Ok(port)
     }
 
     /// Whichever replica it is.
@@ -207,9 +226,14 @@ impl RaftPeer for PeerServer {
         request: Request<proto::VoteRequest>,
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let mut request = request.into_inner();
+        let sender = wire::address(request.to)?.identity;
         let port = self.port(request.to.take())?;
         let is_pre_vote = request.is_pre_vote;
         let mut request = wire::vote_request_from_wire(request)?;
+        if !is_pre_vote {
+            port.history.identity.adopt(sender).await?;
+        }
+        port.note_candidate(request.vote.leader_id.voted_for).await;
         port.history.wait_until_taking_part().await;
         let last = request.last_log_id.as_ref().map(entry_id);
         port.history.check_vote(NodeId(request.vote.leader_id.voted_for), last)?;
@@ -228,7 +252,7 @@ impl RaftPeer for PeerServer {
     ) -> Result<Response<proto::AppendResponse>, Status> {
         let majority_lost_for = wire::majority_lost_for(&request)?;
         let mut request = request.into_inner();
-        let port = self.port_for_leader(request.to.take(), request.ballot).await?;
+        let port = self.port_for_leader(request.to.take(), request.ballot, request.committed).await?;
         let vote = wire::vote_from_wire(request.ballot)?;
         // The previous entry of a heartbeat is the last one that this replica acknowledged to the leader, so the
         // logs were compared up to there, and the heartbeat need not wait for the disk.
@@ -293,7 +317,7 @@ impl RaftPeer for PeerServer {
         let Some(proto::snapshot_piece::Piece::Head(mut head)) = next_piece(&mut pieces).await? else {
             return Err(MalformedMessage { field: "head of a snapshot" }.into());
         };
-        let port = self.port(head.to.take())?;
+        let port = self.port_for_leader(head.to.take(), head.ballot, None).await?;
         let vote = wire::vote_from_wire(head.ballot)?;
         port.history.check_leader(&vote, None).await?;
         // A caller that breaks off ends this call wherever it waits. A task of its own goes on to where it
@@ -308,9 +332,7 @@ impl RaftPeer for PeerServer {
     ) -> Result<Response<proto::JoinResponse>, Status> {
         let request = request.into_inner();
         let port = self.port_of_node(wire::address(request.to)?)?;
-        let standing = port.admission.admit(&Question::from(request)).await;
-        let (term, committed) = (lineage::term_of(&port.store), port.store.read_committed());
-        Ok(Response::new(Answer { standing, replica: port.address.replica, term, committed }.into()))
+        Ok(Response::new(port.answer(&Question::from(request)).await.into()))
     }
 
     async fn watch(
@@ -337,7 +359,7 @@ impl PeerServer {
         let Some(mut first) = inbound.message().await? else {
             return Err(MalformedMessage { field: "an empty append stream" }.into());
         };
-        let port = self.port_for_leader(first.to.take(), first.ballot).await?;
+        let port = self.port_for_leader(first.to.take(), first.ballot, first.committed).await?;
         let first = port.accept_first(first).await?;
         let rest = appends(inbound, Arc::clone(&port));
         let requests = futures_util::stream::iter([first]).chain(rest).map(as_committed);

@@ -47,6 +47,8 @@ pub(crate) struct Address {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) replica: ReplicaId,
+    /// The group of the sender.
+    pub(crate) identity: Option<proto::GroupIdentity>,
 }
 
 impl From<Address> for proto::Addressee {
@@ -56,6 +58,7 @@ impl From<Address> for proto::Addressee {
             group: address.group.get(),
             node: address.node.get(),
             replica: address.replica.0,
+            identity: address.identity,
         }
     }
 }
@@ -67,6 +70,7 @@ impl From<proto::Addressee> for Address {
             group: GroupId(addressee.group),
             node: NodeId(addressee.node),
             replica: ReplicaId(addressee.replica),
+            identity: addressee.identity,
         }
     }
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::base::is_damage;
 use super::body::{BodyReader, read_exact_at, write_body};
 use crate::defects::{self, Defect};
-use crate::io::{Disk, DiskFile};
+use crate::io::{Disk, DiskFile, unreadable};
 use crate::machine::{EntryId, SnapshotReader, StateMachine};
 use crate::raft::membership::{get_stored, put_stored};
 use crate::raft::vocabulary::StoredMembership;
@@ -148,6 +148,8 @@ pub(crate) struct SnapshotCatalog {
     kept_max: usize,
     finished: Mutex<BTreeMap<LogIndex, SnapshotFile>>,
     unfinished_made: AtomicU64,
+    /// Why a snapshot that may be intact is missing from `finished`.
+    unread: Option<io::Error>,
 }
 
 impl SnapshotCatalog {
@@ -160,7 +162,7 @@ impl SnapshotCatalog {
         kept_max: usize,
     ) -> io::Result<Self> {
         disk.create_directory(&directory)?;
-        let catalog = Self {
+        let mut catalog = Self {
             disk,
             directory,
             group,
@@ -168,8 +170,10 @@ impl SnapshotCatalog {
             kept_max: kept_max.max(2),
             finished: Mutex::new(BTreeMap::new()),
             unfinished_made: AtomicU64::new(0),
+            unread: None,
         };
-        let names = catalog.disk.list(&catalog.directory)?;
+        let names =
+            catalog.disk.list(&catalog.directory).map_err(|error| unreadable(&catalog.directory, &error))?;
         // The process before may have ended between a rename or a removal and its sync. The machine deletes the
         // files that these snapshots do not name, so a power cut must not bring other snapshots back.
         if !names.is_empty() && !defects::is_active(Defect::SnapshotNameNotSynced) {
@@ -182,7 +186,12 @@ impl SnapshotCatalog {
                     catalog.finished.lock().insert(found.head.boundary.id.index, found);
                 }
                 Err(error) if Newer::of(&error).is_some() => return Err(error),
-                Err(error) => tracing::warn!(file = %path.display(), %error, "a snapshot is not usable"),
+                Err(error) => {
+                    tracing::warn!(file = %path.display(), %error, "a snapshot is not usable");
+                    if !is_damage(&error) {
+                        catalog.unread = Some(unreadable(&path, &error));
+                    }
+                }
             }
         }
         for name in names.iter().filter(|name| name.ends_with(NAME_SUFFIX_UNFINISHED)) {
@@ -193,6 +202,12 @@ impl SnapshotCatalog {
             }
         }
         Ok(catalog)
+    }
+
+    /// Fails if a snapshot could not be read. A replica must not run without it: it would delete the files that only
+    /// this snapshot names.
+    pub(crate) fn fully_read(mut self) -> io::Result<Self> {
+        self.unread.take().map_or(Ok(self), Err)
     }
 
     /// Whether a newer release wrote one of the snapshots in `directory`. Nothing is touched.
@@ -400,11 +415,17 @@ impl SnapshotCatalog {
 
     /// A snapshot that turned out to be unusable. One that is damaged, or lacks a file it names, is removed:
     /// the next start would take it for one, and the log might be purged up to it.
+    /// Any other error is returned with the path, and the snapshot stays.
     pub(crate) fn discard(&self, index: LogIndex, error: &io::Error) -> io::Result<()> {
-        let Some(snapshot) = self.finished.lock().remove(&index) else { return Ok(()) };
+        let Some(snapshot) = self.get(index) else { return Ok(()) };
         if !is_damage(error) {
-            return Ok(());
+            let path = snapshot.path.display();
+            return Err(io::Error::new(
+                error.kind(),
+                format!("cannot restore {path} with its files: {error}"),
+            ));
         }
+        self.finished.lock().remove(&index);
         self.disk.remove(&snapshot.path)?;
         self.disk.sync_directory(&self.directory)
     }

@@ -264,3 +264,20 @@ fn the_purge_pointer_does_not_move_to_a_snapshot_that_fails_to_verify() {
     catalog.verify(&newest).expect_err("deleted");
     assert_eq!(target(), Some(5));
 }
+
+#[test]
+fn a_snapshot_that_cannot_be_read_is_not_taken_for_a_damaged_one() {
+    let disk = crate::io::SimulatedDisk::new(1);
+    let open = || {
+        SnapshotCatalog::open(Arc::new(disk.clone()), "/snapshots".into(), GroupId(3), 99, 3)?.fully_read()
+    };
+    let catalog = open().expect("opens");
+    catalog.write(head(5), &mut Cursor::new(b"one")).expect("written");
+    let path = "/snapshots/snapshot-00000000000000000005";
+    disk.deny_opening(Some(path.as_ref()));
+    let error = open().expect_err("unreadable");
+    assert!(error.to_string().contains(path), "{error}");
+    assert!(catalog.discard(LogIndex(5), &error).is_err() && catalog.newest().is_some());
+    disk.deny_opening(None);
+    assert_eq!(read_all(&open().expect("opens").newest().expect("kept")).expect("verifies"), b"one");
+}

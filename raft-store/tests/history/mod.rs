@@ -1,5 +1,8 @@
 //! Replicas whose disks went back in time, or that were started with a wrong configuration.
 
+mod simulated;
+mod world;
+
 use futures_util::FutureExt as _;
 use ledgermq_common::{LogIndex, Term};
 use ledgermq_raft_store::epoch;

@@ -10,6 +10,7 @@ use ledgermq_common::GroupName;
 use ledgermq_proto::forward as pb;
 use ledgermq_proto::forward::forward_frame::Content;
 use ledgermq_proto::forward::forward_server::{Forward, ForwardServer};
+use ledgermq_proto::raft::GroupIdentity;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -121,6 +122,7 @@ impl Forward for ForwardService {
                     term: known.term.get(),
                     leader: known.leader.map(|node| node.get()),
                     feature_level: self.local.feature_level(&group).get(),
+                    identity: self.local.identity(&group).map(GroupIdentity::brief),
                 })
             })
             .collect();
@@ -198,10 +200,16 @@ impl Exchange {
                 limit: format!("requests in flight of one peer ({IN_FLIGHT_PER_LINK_MAX})"),
             }));
         };
+        let meant = request.identity;
         let (group, context, request) = match wire::read_request(request) {
             Ok(parts) => parts,
             Err(refused) => return small(wire::refused(&refused)),
         };
+        if GroupIdentity::are_different(meant, self.local.identity(&group)) {
+            let reason =
+                "the node at its leader's address belongs to a group with another identity".to_owned();
+            return small(wire::not_executed(NotExecuted::Withheld { reason }));
+        }
         if !context.remaining().is_zero() {
             let (answer, charge) = self.execute(correlation, &group, &context, &request, cancel).await?;
             if let Ok(GroupResponse::Receive(received)) = &answer

@@ -38,6 +38,7 @@ pub(crate) fn write_request(
 ) -> pb::ForwardRequest {
     let now = Instant::now();
     pb::ForwardRequest {
+        identity: None,
         group: group.as_str().to_owned(),
         context: Some(pb::CallContext {
             client_id: context.client_id.clone(),
@@ -612,6 +613,10 @@ fn write_not_executed(not_executed: NotExecuted) -> pb::NotExecuted {
             wire.term = term.get();
             Reason::NotLeader
         }
+        NotExecuted::Withheld { .. } => {
+            wire.is_withheld = true;
+            Reason::NotLeader
+        }
         NotExecuted::OutcomeUnknown { detail } => {
             wire.detail = detail;
             Reason::OutcomeUnknown
@@ -630,6 +635,7 @@ fn write_not_executed(not_executed: NotExecuted) -> pb::NotExecuted {
 fn read_not_executed(wire: pb::NotExecuted) -> NotExecuted {
     match wire.reason() {
         Reason::NotHosted => NotExecuted::NotHosted,
+        Reason::NotLeader if wire.is_withheld => NotExecuted::Withheld { reason: wire.detail },
         Reason::NotLeader => {
             NotExecuted::NotLeader { leader: wire.leader.map(NodeId), term: Term(wire.term) }
         }

@@ -41,7 +41,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(paths.map(|path| of_replica(Problem::LogDiverged, &group, path)));
     }
     for hosted in node.hosted_groups() {
-        let problem = hosted.group().history_problem();
+        let problem = hosted.group().history_problem().or_else(|| hosted.group().foreign_members());
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
     }
     for group in &node.map().groups {

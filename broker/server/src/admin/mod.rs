@@ -87,7 +87,7 @@ impl node::Node for LocalNode {
 
     fn exchange_rosters(&self, rosters: wire::Rosters) -> wire::Rosters {
         self.node.maps().learn(rosters);
-        self.node.map().rosters.clone()
+        self.node.maps().report_for_older_release()
     }
 
     async fn transfer_leadership(

@@ -287,7 +287,11 @@ impl HostedGroup {
             self.becomes_ready(context).await?;
         }
         if self.holds_requests() {
-            return Err(NotExecuted::NotLeader { leader: None, term: self.term() });
+            let reason = format!(
+                "it was restored or recovered on node {}, and is waiting until its members have the log; start them",
+                self.group().node()
+            );
+            return Err(NotExecuted::Withheld { reason });
         }
         if self.has_begun() {
             return Ok(());

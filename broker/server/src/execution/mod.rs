@@ -190,6 +190,10 @@ impl LocalGroups for Executor {
         self.groups.read().get(group).map(|hosted| hosted.leadership())
     }
 
+    fn identity(&self, group: &GroupName) -> Option<ledgermq_proto::raft::GroupIdentity> {
+        self.groups.read().get(group)?.group().identity()
+    }
+
     fn feature_level(&self, group: &GroupName) -> FeatureLevel {
         self.groups.read().get(group).map_or(FeatureLevel::FIRST, |hosted| hosted.state().feature_level())
     }
@@ -517,7 +521,9 @@ fn outcome_of(result: &Result<GroupResponse, NotExecuted>) -> &'static str {
         Ok(GroupResponse::Refused(refused)) if refused.throttled().is_some() => "throttled",
         Ok(GroupResponse::Refused(_)) => "process_request_failed",
         Ok(_) => "success",
-        Err(NotExecuted::NotLeader { .. } | NotExecuted::NotHosted) => "not_leader",
+        Err(NotExecuted::NotLeader { .. } | NotExecuted::NotHosted | NotExecuted::Withheld { .. }) => {
+            "not_leader"
+        }
         Err(NotExecuted::OutcomeUnknown { .. }) => "outcome_unknown",
         Err(NotExecuted::Overloaded { .. }) => "overloaded",
         Err(NotExecuted::DeadlinePassed) => "deadline_passed",

@@ -6,6 +6,7 @@
 //! | Found | Answer |
 //! |---|---|
 //! | another node is on its way in or out | refused, unless a node without a vote is removed: that calls an addition off |
+//! | a member has no vote and is silent, as a lost machine after a recovery | it does not hold up an addition |
 //! | no majority of the voters that there would be answers | refused |
 //! | the last member, or one more than [`GROUP_MEMBERS_MAX`] | refused |
 //! | another change was proposed at the same time | the later one is refused by apply |
@@ -47,6 +48,8 @@ impl Members {
             Change::Add(node) => (node.id, true),
             Change::Remove(node) => (*node, self.voters.contains(node)),
         };
+        let is_addition = matches!(change, Change::Add(_));
+        let is_absent = |id: &u64| is_addition && self.silent.contains(id) && !self.voters.contains(id);
         nodes.retain(|listed| listed.id != node);
         if let Change::Add(added) = change {
             nodes.push(added);
@@ -65,12 +68,14 @@ impl Members {
             ));
         }
         if changes_voters {
-            if let Some(other) = listed.difference(&self.voters).find(|other| **other != node) {
+            if let Some(other) =
+                listed.difference(&self.voters).find(|other| **other != node && !is_absent(other))
+            {
                 return Err(format!(
                     "node {other} is not a voter yet; wait until it has caught up, or remove it"
                 ));
             }
-            let voters: Vec<u64> = nodes.iter().map(|listed| listed.id).collect();
+            let voters: Vec<u64> = nodes.iter().map(|listed| listed.id).filter(|id| !is_absent(id)).collect();
             let silent: Vec<_> = voters.iter().filter(|voter| self.silent.contains(voter)).collect();
             if silent.len() * 2 >= voters.len() {
                 return Err(format!(
@@ -141,6 +146,7 @@ mod tests {
         assert_eq!(after(&three, &three, &[3], Change::Add(node(4))).unwrap(), [1, 2, 3, 4]);
         assert_eq!(after(&three, &three, &[3], Change::Remove(3)).unwrap(), [1, 2]);
         assert_eq!(after(&[1, 2, 3, 4], &three, &[4], Change::Remove(4)).unwrap(), three);
+        assert_eq!(after(&three, &[1], &[2, 3], Change::Add(node(4))).unwrap(), [1, 2, 3, 4]);
         assert_eq!(after(&[1, 2], &three, &[], Change::Add(node(3))).unwrap(), three);
     }
 

@@ -87,7 +87,7 @@ fn answer(node: &Node, mut reasons: Vec<String>) -> impl IntoResponse + use<> {
     (status, Json(Readiness { ready, reasons, warnings }))
 }
 
-/// Logs that await the operator, and a configuration by which a lost disk could start a second group.
+/// Logs that await the operator, members of other groups, and a configuration by which a lost disk could start a second group.
 fn history_warnings(node: &Node) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, directories) in node.diverged_logs() {
@@ -98,6 +98,11 @@ fn history_warnings(node: &Node) -> Vec<String> {
                 directory.display()
             )
         }));
+    }
+    for hosted in node.hosted_groups() {
+        warnings.extend(
+            hosted.group().foreign_members().map(|report| format!("group {}: {report}", hosted.name())),
+        );
     }
     for group in &node.map().groups {
         if let Some(configured) = node.maps().could_bootstrap_again(GroupId(group.id), &group.members) {
@@ -144,7 +149,7 @@ fn reasons_not_ready(node: &Node) -> Vec<String> {
         }
         if hosted.holds_requests() {
             reasons.push(format!(
-                "group {name} was restored or recovered on this node and is waiting until all members \
+                "group {name} was restored or recovered here, and waits until all its members \
                  have the log (after a recovery, a majority)"
             ));
         }

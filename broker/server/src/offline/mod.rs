@@ -14,7 +14,7 @@
 pub mod backup;
 mod batches;
 pub mod messages;
-mod probe;
+pub(crate) mod probe;
 pub mod recover;
 mod replay;
 
@@ -74,18 +74,7 @@ impl Source {
     }
 
     fn locked(config: &BrokerConfig, names: &[String], how: FlockOperation) -> Result<Self, OfflineError> {
-        config.validate().map_err(StartError::from)?;
-        let hosted: Vec<&str> = config.hosted_groups().map(|group| group.name.as_str()).collect();
-        if let Some(unknown) = names.iter().find(|name| !hosted.contains(&name.as_str())) {
-            return Err(OfflineError::Rejected(format!(
-                "--group {unknown}: node {} hosts no such broker group; it hosts [{}]",
-                config.node.id,
-                hosted.join(", ")
-            )));
-        }
-        if hosted.is_empty() {
-            return Err(OfflineError::Rejected(format!("node {} hosts no broker group", config.node.id)));
-        }
+        check_hosted(config, names)?;
         let lock = lock_data_dir(&config.storage.data_dir, how)?;
         let mut logs = Vec::new();
         for group in config.hosted_groups().filter(|group| names.is_empty() || names.contains(&group.name)) {
@@ -134,12 +123,29 @@ impl SourceLog {
     }
 }
 
+/// Fails unless the configuration is valid, and the node hosts a group and all of the named ones.
+pub(crate) fn check_hosted(config: &BrokerConfig, names: &[String]) -> Result<(), OfflineError> {
+    config.validate().map_err(StartError::from)?;
+    let hosted: Vec<&str> = config.hosted_groups().map(|group| group.name.as_str()).collect();
+    if let Some(unknown) = names.iter().find(|name| !hosted.contains(&name.as_str())) {
+        return Err(OfflineError::Rejected(format!(
+            "--group {unknown}: node {} hosts no such broker group; it hosts [{}]",
+            config.node.id,
+            hosted.join(", ")
+        )));
+    }
+    if hosted.is_empty() {
+        return Err(OfflineError::Rejected(format!("node {} hosts no broker group", config.node.id)));
+    }
+    Ok(())
+}
+
 fn identity(config: &BrokerConfig, group: &GroupEntry) -> Identity {
     Identity { cluster: config.cluster.name.clone(), group: GroupId(group.id), node: config.node_id() }
 }
 
 /// As in `process::data_dir`, which cannot be used without claiming the directory.
-fn log_directory(config: &BrokerConfig, group: GroupId) -> PathBuf {
+pub(crate) fn log_directory(config: &BrokerConfig, group: GroupId) -> PathBuf {
     config.storage.data_dir.join("groups").join(group.to_string()).join("log")
 }
 

@@ -1,4 +1,4 @@
-//! Asks other nodes about their replicas, with a call that changes nothing and that every release answers.
+//! Asks other nodes about their replicas, with calls that change nothing.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -11,13 +11,15 @@ use ledgermq_edge::forward::channel::open_channel;
 use ledgermq_peers::{Connect as _, PeerTls};
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{NodeStatusRequest, NodeStatusResponse, Replica};
+use ledgermq_proto::raft::raft_peer_client::RaftPeerClient;
+use ledgermq_raft_store::{EntryId, offline};
 use tokio::time::timeout;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 const RESPOND_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
-pub(super) enum Probed {
+pub(crate) enum Probed {
     /// Nothing listens at the address, or a different node does.
     Down,
     /// A process listens, but does not report on the group; with the reason.
@@ -26,7 +28,7 @@ pub(super) enum Probed {
 }
 
 /// `nodes` are peer addresses by node id.
-pub(super) async fn probe(
+pub(crate) async fn probe(
     tls: &Arc<PeerTls>,
     cluster: &str,
     group: GroupId,
@@ -76,4 +78,18 @@ async fn status(tls: &Arc<PeerTls>, address: &str) -> Result<Option<NodeStatusRe
     };
     let late = || format!("no response within {} s", RESPOND_WITHIN.as_secs());
     timeout(RESPOND_WITHIN, ask).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// The last entry of a running replica. `None` if its log is empty, or its release does not report the entry's term.
+pub(super) async fn last_entry(
+    tls: &Arc<PeerTls>,
+    cluster: &str,
+    group: GroupId,
+    (node, address): (NodeId, &str),
+) -> Option<EntryId> {
+    let ask = async {
+        let mut peer = RaftPeerClient::new(open_channel(tls.clone(), address).await.ok()?);
+        peer.join(offline::inquiry(cluster, group, node)).await.ok()?.into_inner().last
+    };
+    timeout(RESPOND_WITHIN, ask).await.ok()?.map(Into::into)
 }

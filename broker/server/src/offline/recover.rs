@@ -5,7 +5,7 @@
 //!
 //! 1. It creates the file `recovered` beside the log. While that exists, the broker holds requests until a
 //!    majority of the members votes.
-//! 2. It gives the replica a new id and a vote in the next epoch of terms, which fences the old members.
+//! 2. It gives the replica a new id and the group a new identity, which fences the old members.
 //! 3. It appends a membership whose only voter is that replica, and a roster if the group has one.
 //!
 //! | Found | Result |
@@ -14,7 +14,7 @@
 //! | a voter accepts connections but does not report its replica | counted as running |
 //! | a running replica has entries that this one lacks | a warning |
 //! | the log or its first snapshot is damaged, or the log is empty, incomplete or fenced | rejected |
-//! | this replica is the only voter, and there is no file `recovered` | the group is left as it is |
+//! | this replica is the only voter, there is no file `recovered`, and no members are given | the group is left as it is |
 //! | a crash before step 3 | no membership names the replica, so it cannot lead; run the command again |
 //! | a second run | the steps are repeated with another id |
 
@@ -22,21 +22,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::sync::Arc;
 
-use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_common::{LogIndex, NodeId, Term, features};
 use ledgermq_peers::PeerTls;
+use ledgermq_proto::admin::Replica;
 use ledgermq_raft_store::EntryId;
-use ledgermq_raft_store::group::Import;
+use ledgermq_raft_store::group::{Founding, Import};
 use ledgermq_raft_store::io::RealDisk;
 use ledgermq_raft_store::offline::{Members, ReplicaInfo};
 use ledgermq_raft_store::store::{Identity, StoreConfig};
 use ledgermq_state::{Command, Roster};
 use rustix::fs::FlockOperation;
 
-use super::probe::{Probed, probe};
+use super::probe::{Probed, last_entry, probe};
 use super::replay::Contents;
 use super::{OfflineError, Source, SourceLog, log_directory};
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, GROUP_MEMBERS_MAX};
 use crate::execution::roster;
 use crate::process::{ClusterMap, MapKeeper, StartError};
 
@@ -73,23 +74,38 @@ pub struct Survivor {
     segment_bytes: u64,
     term_seen: Term,
     roster: Option<Roster>,
+    founding: Founding,
 }
 
 impl<'a> Recovery<'a> {
     /// For the named groups, or for all groups of the node if `names` is empty. Changes nothing.
     pub async fn plan(config: &'a BrokerConfig, names: &[String]) -> Result<Self, OfflineError> {
+        Self::plan_with_members(config, names, &[]).await
+    }
+
+    /// As [`Self::plan`]. Unless `members` is empty, the new groups have these nodes instead of the old ones.
+    pub async fn plan_with_members(
+        config: &'a BrokerConfig,
+        names: &[String],
+        members: &[u64],
+    ) -> Result<Self, OfflineError> {
         let Source { logs, lock } = Source::locked(config, names, FlockOperation::NonBlockingLockExclusive)?;
         let tls = PeerTls::load(&config.peer_tls).map_err(StartError::from)?;
         let map = MapKeeper::load(config).map();
         let mut groups = Vec::new();
         for source in &logs {
-            groups.push(Survivor::of(config, &map, &tls, source).await.map_err(|error| match error {
-                OfflineError::Rejected(why) => {
-                    let others = if logs.len() > 1 { "; --group NAME selects other groups" } else { "" };
-                    OfflineError::Rejected(format!("{}: {why}. Nothing was changed{others}", source.label()))
-                }
-                other => other,
-            })?);
+            groups.push(Survivor::of(config, &map, &tls, source, members).await.map_err(
+                |error| match error {
+                    OfflineError::Rejected(why) => {
+                        let others = if logs.len() > 1 { "; --group NAME selects other groups" } else { "" };
+                        OfflineError::Rejected(format!(
+                            "{}: {why}. Nothing was changed{others}",
+                            source.label()
+                        ))
+                    }
+                    other => other,
+                },
+            )?);
         }
         Ok(Self { config, groups, _lock: lock })
     }
@@ -104,7 +120,8 @@ impl<'a> Recovery<'a> {
             let import =
                 Import::in_place(store, group.identity.clone(), Arc::new(RealDisk), group.term_seen)?;
             let roster = group.roster.clone().map(|roster| Command::SetRoster(roster).encode(group.last_at));
-            import.finish(self.config.advertised_peer(), roster).await?;
+            let founding = Founding { at: SystemClock.now(), ..group.founding.clone() };
+            import.with_founding(founding).finish(self.config.advertised_peer(), roster).await?;
         }
         Ok(())
     }
@@ -116,6 +133,7 @@ impl Survivor {
         map: &ClusterMap,
         tls: &Arc<PeerTls>,
         source: &SourceLog,
+        chosen: &[u64],
     ) -> Result<Self, OfflineError> {
         let (log, own, id) = (&source.log, config.node_id(), source.id());
         if let Some(reason) = log.diverged()? {
@@ -123,7 +141,7 @@ impl Survivor {
                 "this replica is fenced ({reason}). Use another replica, or `ledgermq export`"
             )));
         }
-        let Contents { survey, last_at, roster, incomplete, .. } = Contents::read(log)?;
+        let Contents { survey, last_at, roster, feature_level, incomplete, .. } = Contents::read(log)?;
         let (Some(replica), None) = (log.replica(), survey.damage.first()) else {
             let damage: Vec<String> = survey.damage.iter().take(3).map(ToString::to_string).collect();
             return Err(OfflineError::Rejected(format!(
@@ -132,6 +150,8 @@ impl Survivor {
                 damage.join("; ")
             )));
         };
+        // The level in the superblock may lag behind the log.
+        let replica = ReplicaInfo { feature_level, ..replica };
         if let Some(why) = incomplete {
             return Err(OfflineError::Rejected(format!("{why}. Use another replica, or `ledgermq export`")));
         }
@@ -140,11 +160,19 @@ impl Survivor {
         let voters: BTreeSet<NodeId> = old.voters.iter().flatten().copied().collect();
         let votes = voters.contains(&own) && old.replica_of(own) == Some(replica.replica);
         let is_alone = votes && voters.len() == 1;
-        let roster = new_roster(config, map, &replica, roster);
-        let members = match &roster {
+        let mut roster = new_roster(config, map, &replica, roster);
+        if !chosen.is_empty() {
+            roster =
+                Some(chosen_roster(config, map, &replica, roster, chosen).map_err(OfflineError::Rejected)?);
+        }
+        let members: Vec<u64> = match &roster {
             Some(roster) => roster.nodes.iter().map(|node| node.id).collect(),
             None => map.nodes_of(id).map(|node| node.id).collect(),
         };
+        let is_repeat = is_alone && log.directory().with_file_name(NOT_REPLICATED).exists();
+        // The operator has decided that this log is the newest, so no old member has to confirm it.
+        let known = map.nodes_of(id).map(|node| node.id).chain(members.iter().copied());
+        let founding = Founding { members: known.map(NodeId).collect(), is_repeat, ..Founding::default() };
         let mut survivor = Self {
             name: source.label(),
             last,
@@ -154,7 +182,8 @@ impl Survivor {
             members,
             peers: Vec::new(),
             warnings: Vec::new(),
-            needs_recovery: !is_alone || log.directory().with_file_name(NOT_REPLICATED).exists(),
+            needs_recovery: !is_alone || is_repeat || !chosen.is_empty(),
+            founding,
             identity: replica.identity,
             segment_bytes: log.segment_bytes(),
             term_seen: replica.term,
@@ -182,13 +211,17 @@ impl Survivor {
         check_lost(old, (votes && !is_alone).then_some(own), &probed).map_err(OfflineError::Rejected)?;
         for ((node, address), probed) in nodes.iter().zip(probed.values()) {
             if old.replica_of(*node).is_some() || matches!(probed, Probed::Replica(_)) {
-                survivor.note_peer(*node, address, probed);
+                let last = match probed {
+                    Probed::Replica(_) => last_entry(tls, &config.cluster.name, id, (*node, address)).await,
+                    _ => None,
+                };
+                survivor.note_peer(*node, address, probed, last);
             }
         }
         Ok(survivor)
     }
 
-    fn note_peer(&mut self, node: NodeId, address: &str, probed: &Probed) {
+    fn note_peer(&mut self, node: NodeId, address: &str, probed: &Probed, last: Option<EntryId>) {
         let state = match probed {
             Probed::Down => "unreachable".to_owned(),
             Probed::Unknown(why) => {
@@ -198,18 +231,56 @@ impl Survivor {
             }
             Probed::Replica(replica) => {
                 self.term_seen = self.term_seen.max(Term(replica.term));
-                if replica.last_index > self.last.index.get() {
-                    self.warnings.push(format!(
-                        "node {node} is ahead: its log ends at entry {}, this log at entry {}. Recover on node \
-                         {node} instead",
-                        replica.last_index, self.last.index
-                    ));
-                }
-                format!("running, last entry {} in term {}", replica.last_index, replica.term)
+                self.warnings.extend(advice(self.last, node, replica, last));
+                let term = last.map(|last| format!(" in term {}", last.term)).unwrap_or_default();
+                format!("running, last entry {}{term}", replica.last_index)
             }
         };
         self.peers.push(format!("node {node} at {address}: {state}"));
     }
+}
+
+/// A log is newer if its last entry has a later term. Only within one term does its length count.
+fn advice(own: EntryId, node: NodeId, peer: &Replica, last: Option<EntryId>) -> Option<String> {
+    let at_most = EntryId { term: Term(peer.term), index: LogIndex(peer.last_index) };
+    match last {
+        Some(last) if last > own => Some(format!(
+            "node {node} is ahead: its log ends at entry {} in term {}, this log at entry {} in term {}. Recover on \
+             node {node} instead",
+            last.index, last.term, own.index, own.term
+        )),
+        None if peer.last_index > 0 && at_most > own => Some(format!(
+            "node {node} may be ahead. Stop it, and compare the output of `ledgermq recover --dry-run` there"
+        )),
+        _ => None,
+    }
+}
+
+/// The roster that `--members` asks for, in place of `old`.
+fn chosen_roster(
+    config: &BrokerConfig,
+    map: &ClusterMap,
+    replica: &ReplicaInfo,
+    old: Option<Roster>,
+    chosen: &[u64],
+) -> Result<Roster, String> {
+    let (own, chosen) = (config.node.id, chosen.iter().copied().collect::<BTreeSet<u64>>());
+    if !chosen.contains(&own) || chosen.len() > GROUP_MEMBERS_MAX {
+        return Err(format!(
+            "--members {chosen:?} must include this node, {own}, and at most {GROUP_MEMBERS_MAX} nodes"
+        ));
+    }
+    if old.is_none() && replica.feature_level < features::ROSTERS {
+        return Err(
+            "--members needs feature level 1; set groups.members in the configuration instead".to_owned()
+        );
+    }
+    let find = |id: &u64| {
+        let found = config.nodes.iter().chain(&map.nodes).find(|node| node.id == *id);
+        found.ok_or_else(|| format!("--members: node {id} is unknown; add it to [[nodes]]"))
+    };
+    let nodes = chosen.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+    Ok(roster::of_nodes(old.map_or(ROSTER_VERSION_JUMP, |old| old.version), nodes.into_iter()))
 }
 
 /// An error if the old group works, or would work if this node were started. `own` is this node if it votes.
@@ -257,7 +328,7 @@ fn new_roster(
     logged: Option<Roster>,
 ) -> Option<Roster> {
     let id = replica.identity.group;
-    let heard = map.rosters.rosters.iter().find(|roster| roster.group_id == id.get()).map(|it| it.version);
+    let heard = map.known.roster(id.get()).map(|it| it.version);
     let mut roster = match (logged, heard) {
         (Some(logged), heard) if Some(logged.version) >= heard => logged,
         // Below that level apply rejects a roster; the leader then admits the members of its map.
@@ -272,4 +343,20 @@ fn new_roster(
         roster.nodes.sort_by_key(|node| node.id);
     }
     Some(roster)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_later_term_is_recommended_and_not_the_longer_log() {
+        let entry = |term, index| EntryId { term: Term(term), index: LogIndex(index) };
+        let peer = Replica { term: 3, last_index: 60, ..Replica::default() };
+        let advised = |last| advice(entry(2, 10), NodeId(1), &peer, last).unwrap_or_default();
+        assert_eq!(advised(Some(entry(1, 60))), "");
+        assert!(advised(Some(entry(2, 11))).contains("Recover on node 1"));
+        assert!(advised(Some(entry(3, 9))).contains("Recover on node 1"));
+        assert!(advised(None).contains("may be ahead"));
+    }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{GroupId, LogIndex, PhysicalOffset};
+use ledgermq_common::{FeatureLevel, GroupId, LogIndex, PhysicalOffset};
 use ledgermq_raft_store::offline::{StoppedLog, StoredSnapshot, Survey};
 use ledgermq_raft_store::store::{EntryKind, StoredEntry};
 use ledgermq_raft_store::{AppliedEntry, SnapshotReader, StateMachine as _};
@@ -73,6 +73,7 @@ pub(super) struct Contents {
     pub(super) last_at: UnixMillis,
     /// The newest roster.
     pub(super) roster: Option<Roster>,
+    pub(super) feature_level: FeatureLevel,
     /// Set if the state refers to messages before `base`, as on a replica that was still catching up.
     pub(super) incomplete: Option<String>,
 }
@@ -81,11 +82,11 @@ impl Contents {
     /// An error if the log has lost its beginning and the snapshot that replaces it is unusable.
     pub(super) fn read(log: &StoppedLog) -> Result<Self, OfflineError> {
         let (mut base, mut last_at, mut roster) = (None, UnixMillis(0), None);
-        let mut released = PhysicalOffset(0);
+        let (mut released, mut feature_level) = (PhysicalOffset(0), FeatureLevel::FIRST);
         if let Some(begin) = log.begins_after() {
             let (snapshot, replay) = restore_base(log, begin)?;
             (base, last_at, roster) = (Some(snapshot), replay.state.now(), replay.state.roster());
-            released = replay.state.retained_from();
+            (released, feature_level) = (replay.state.retained_from(), replay.state.feature_level());
         }
         let survey = log.survey(|entry| {
             if entry.kind != EntryKind::Normal {
@@ -99,6 +100,7 @@ impl Contents {
                     roster = Some(set);
                 }
                 Ok((_, Command::ReleaseLog(release))) => released = released.max(release.below),
+                Ok((_, Command::RaiseFeatureLevel(raise))) => feature_level = feature_level.max(raise.level),
                 _ => {}
             }
         })?;
@@ -108,7 +110,7 @@ impl Contents {
                 "the replica lacks the retained messages between the physical offsets {released} and {at}"
             )
         });
-        Ok(Self { survey, base, last_at, roster, incomplete })
+        Ok(Self { survey, base, last_at, roster, feature_level, incomplete })
     }
 }
 

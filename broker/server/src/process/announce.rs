@@ -55,6 +55,7 @@ pub async fn announce(
         sender.send_replace(led.map(|group| Announcement {
             cluster: cluster.name.clone(),
             group: group.clone(),
+            identity: hosted.group().identity(),
             leader: hosted.group().node(),
             term: now.term,
             cluster_groups: cluster.groups.keys().map(ToString::to_string).collect(),

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 pub enum Closed {
     /// The log and the state are being recovered.
     Opening,
-    /// The replica opens without an operator once a leader or disk space is available.
+    /// The replica opens once it has a leader, disk space or the decision of the operator.
     Waiting(String),
     /// The last attempt to open the replica failed.
     Failed(String),

@@ -1,8 +1,8 @@
 //! Which nodes and broker groups the cluster has, as far as this node has heard.
 //!
 //! The configuration says it until a group has a *roster* in its log. Nodes pass rosters on to each other
-//! (`admin::rosters`), and the one with the higher version counts. The address of a node that the configuration
-//! names is always the configuration's, so that a machine can move.
+//! (`admin::rosters`), and within one group identity the higher version counts (`known_groups`). The address of a
+//! node that the configuration names is always the configuration's, so that a machine can move.
 //!
 //! The file `rosters` lets a node find its groups when none of the nodes in its configuration is left:
 //!
@@ -10,16 +10,17 @@
 //! |---|---|---|
 //! | 0 | 8 | `LMQROST1` |
 //! | 8 | 4 | crc32c of the rest, little endian |
-//! | 12 | … | `ledgermq.admin.v1.Rosters` |
+//! | 12 | … | `ledgermq.forward.v1.KnownGroups` |
 //!
 //! | Found | What comes of it |
 //! |---|---|
 //! | no file, a damaged one, or one of a later version | it is derived: the nodes of the configuration are asked |
 //! | rosters of another cluster; one whose id or name another group has here | not believed |
 //!
-//! While the configuration lacks members of a roster, a copy of the file is kept beside the configuration file,
-//! where it outlives the data disk. The copy only says whom a new replica asks, so that it joins its group
-//! instead of bootstrapping a second one (ADR 0042). A copy that cannot be read stops the start.
+//! While the configuration lacks members of a roster, or a roster has one member, a copy of the file is kept beside
+//! the configuration file, where it outlives the data disk. The copy only says whom a replica asks before it
+//! bootstraps or leads alone (ADR 0077). It counts only on a node that it names at its own address, so it has no
+//! effect in a configuration folder that was copied to another machine. A copy that cannot be read stops the start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -30,14 +31,18 @@ use std::sync::Arc;
 use ledgermq_common::{GroupId, GroupName, NodeId};
 use ledgermq_edge::topology::{ClusterView, GroupView, MemberView};
 use ledgermq_proto::admin::{NodeAddresses, Roster, Rosters};
+use ledgermq_proto::forward::KnownGroups;
+use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_raft_store::Member;
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use tokio::sync::watch;
 
 use super::StartError;
+use super::known_groups::{Knowledge, Report, Source, can_belong};
 use crate::config::{BrokerConfig, GROUP_MEMBERS_MAX, GroupEntry, NodeEntry};
 
+pub(super) const FILE_NAME: &str = "rosters";
 const MAGIC: &[u8; 8] = b"LMQROST1";
 
 /// The cluster at one moment.
@@ -48,7 +53,7 @@ pub struct ClusterMap {
     pub groups: Vec<GroupEntry>,
     /// What clients get to see.
     pub view: Arc<ClusterView>,
-    pub rosters: Rosters,
+    pub known: Knowledge,
 }
 
 /// Keeps the newest map.
@@ -56,15 +61,15 @@ pub struct MapKeeper {
     config: BrokerConfig,
     map: RwLock<Arc<ClusterMap>>,
     changes: watch::Sender<u64>,
-    /// The copy beside the configuration file, and the rosters that it had at the start.
-    copy: Option<(PathBuf, Vec<Roster>)>,
+    /// The copy beside the configuration file, and what it had at the start.
+    copy: Option<(PathBuf, KnownGroups)>,
     saving: Mutex<()>,
 }
 
 impl ClusterMap {
-    fn new(config: &BrokerConfig, rosters: Vec<Roster>) -> Self {
+    fn new(config: &BrokerConfig, known: Knowledge) -> Self {
         let (mut nodes, mut groups) = (config.nodes.clone(), config.groups.clone());
-        for roster in &rosters {
+        for roster in &known.rosters {
             let members = roster.nodes.iter().map(|node| node.id).collect();
             let group =
                 GroupEntry { id: roster.group_id, name: roster.group.clone(), members, standby: false };
@@ -83,9 +88,8 @@ impl ClusterMap {
         nodes.retain(|node| members.contains(&node.id) || !were_members.contains(&node.id));
         let shown = groups.iter().filter(|group| !group.standby).map(|group| view_of(&nodes, group));
         let shown: BTreeMap<_, _> = shown.map(|group| (group.name.clone(), group)).collect();
-        let cluster = config.cluster.name.clone();
-        let view = Arc::new(ClusterView { name: cluster.clone(), groups: shown });
-        Self { nodes, groups, view, rosters: Rosters { cluster, rosters } }
+        let view = Arc::new(ClusterView { name: config.cluster.name.clone(), groups: shown });
+        Self { nodes, groups, view, known }
     }
 
     pub fn node(&self, id: u64) -> Option<&NodeEntry> {
@@ -116,10 +120,8 @@ impl ClusterMap {
             .collect()
     }
 
-    fn is_news(&self, told: &Roster) -> bool {
-        let known = self.rosters.rosters.iter().find(|known| known.group_id == told.group_id);
-        told.version > known.map_or(0, |known| known.version)
-            && (1..=GROUP_MEMBERS_MAX).contains(&told.nodes.len())
+    fn is_valid(&self, told: &Roster) -> bool {
+        (1..=GROUP_MEMBERS_MAX).contains(&told.nodes.len())
             && told.nodes.is_sorted_by(|one, next| one.id < next.id)
             && GroupName::parse(&told.group).is_ok()
             && self.groups.iter().all(|group| (group.id == told.group_id) == (group.name == told.group))
@@ -129,7 +131,7 @@ impl ClusterMap {
 impl MapKeeper {
     /// With what an earlier run has heard. Blocks.
     pub fn load(config: &BrokerConfig) -> Self {
-        let map = RwLock::new(Arc::new(ClusterMap::new(config, Vec::new())));
+        let map = RwLock::new(Arc::new(ClusterMap::new(config, Knowledge::default())));
         let keeper = Self {
             config: config.clone(),
             map,
@@ -138,7 +140,7 @@ impl MapKeeper {
             saving: Mutex::default(),
         };
         match fs::read(keeper.file()).map(|bytes| decode(&bytes)) {
-            Ok(Some(rosters)) => keeper.learn(rosters),
+            Ok(Some(stored)) => keeper.resume(stored),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             _ => {
                 tracing::warn!(file = %keeper.file().display(), "failed to read the cluster map; requesting it from the other nodes")
@@ -147,44 +149,71 @@ impl MapKeeper {
         keeper
     }
 
+    fn resume(&self, stored: KnownGroups) {
+        if stored.cluster != self.config.cluster.name {
+            return;
+        }
+        self.update(|known, map| {
+            for (group, identity) in stored.identities {
+                let is_hosted =
+                    stored.hosted.contains(&group) && self.config.hosted_groups().any(|it| it.id == group);
+                known
+                    .identities
+                    .insert(group, (identity, if is_hosted { Source::Replica } else { Source::Peer }));
+            }
+            stored.rosters.into_iter().filter(|it| map.is_valid(it)).for_each(|it| known.set_roster(it));
+        });
+    }
+
     /// Reads and from now on maintains the copy beside `config_file`. Blocks.
     pub fn with_copy_beside(self, config_file: Option<&Path>) -> Result<Self, StartError> {
         let Some(config_file) = config_file else { return Ok(self) };
         let path = PathBuf::from(format!("{}.rosters", config_file.display()));
         let read =
             fs::read(&path).and_then(|bytes| decode(&bytes).ok_or_else(|| io::Error::other("damaged")));
-        let copied = match read {
-            Ok(copied) if copied.cluster == self.config.cluster.name => copied.rosters,
+        let mut copied = match read {
+            Ok(copied) if copied.cluster == self.config.cluster.name => copied,
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(StartError::RostersCopy { path, reason: error.to_string() });
             }
-            _ => Vec::new(),
+            _ => KnownGroups::default(),
         };
+        let own = self.config.nodes.iter().find(|node| node.id == self.config.node.id);
+        let is_own =
+            |node: &NodeAddresses| own.is_some_and(|own| (own.id, &own.peer) == (node.id, &node.peer));
+        if !copied.rosters.is_empty() && !copied.rosters.iter().any(|roster| roster.nodes.iter().any(is_own))
+        {
+            tracing::warn!(file = %path.display(), "ignoring rosters that do not name this node at its address");
+            copied.rosters.clear();
+        }
         let keeper = Self { copy: Some((path.clone(), copied)), ..self };
         if keeper.config.hosted_groups().any(|group| !keeper.remembered(GroupId(group.id)).is_empty()) {
             tracing::warn!(
                 file = %path.display(),
-                "this node was a member of a larger group, and an empty replica will wait for that group; \
+                "this node was a member of a larger group, and an empty or rolled-back replica will wait for that group; \
                  delete the file only to start a new cluster"
             );
         }
         Ok(keeper)
     }
 
-    /// Returns the members that only the copy names, as long as no roster of the group has been heard.
+    /// The rosters of the copy that are newer than the known ones, unless their group has been replaced.
+    fn only_in_copy<'a>(&'a self, known: &'a Knowledge) -> impl Iterator<Item = &'a Roster> {
+        self.copy.iter().flat_map(move |(_, copied)| {
+            copied.rosters.iter().filter(move |roster| {
+                let group = roster.group_id;
+                can_belong(copied.identities.get(&group).copied(), known.identity(group))
+                    && known.roster(group).is_none_or(|heard| heard.version < roster.version)
+            })
+        })
+    }
+
+    /// Returns the members that only the copy names.
     pub fn remembered(&self, group: GroupId) -> Vec<Member> {
         let map = self.map();
-        let of_group = |roster: &&Roster| roster.group_id == group.get();
-        if map.rosters.rosters.iter().any(|roster| of_group(&roster)) {
-            return Vec::new();
-        }
-        let nodes = self
-            .copy
-            .iter()
-            .flat_map(|(_, rosters)| rosters)
-            .filter(of_group)
-            .flat_map(|roster| &roster.nodes);
-        nodes
+        self.only_in_copy(&map.known)
+            .filter(|roster| roster.group_id == group.get())
+            .flat_map(|roster| &roster.nodes)
             .filter(|node| node.id != self.config.node.id && !map.is_member(group, NodeId(node.id)))
             .map(|node| Member {
                 node: NodeId(node.id),
@@ -193,13 +222,15 @@ impl MapKeeper {
             .collect()
     }
 
-    /// Returns the configured members of `group` if they could bootstrap it again after losing their disks,
-    /// while a majority of `members` still has the log.
+    /// Returns the configured members of `group` if they could bootstrap it again after losing their disks, while
+    /// other `members` have the log. Three or more that are a majority do not count: losing them all is as unlikely
+    /// as losing a whole cluster of three.
     pub fn could_bootstrap_again(&self, group: GroupId, members: &[u64]) -> Option<&[u64]> {
         let configured = &self.config.groups.iter().find(|entry| entry.id == group.get())?.members;
-        let is_minority =
-            configured.iter().all(|id| members.contains(id)) && configured.len() * 2 <= members.len();
-        (is_minority && configured.contains(&self.config.node.id)).then_some(configured)
+        let is_part = configured.iter().all(|id| members.contains(id)) && configured.len() < members.len();
+        let is_few = configured.len() < 3 || configured.len() * 2 <= members.len();
+        let may_bootstrap = self.config.cluster.auto_bootstrap && configured.contains(&self.config.node.id);
+        (is_part && is_few && may_bootstrap).then_some(configured)
     }
 
     pub fn config(&self) -> &BrokerConfig {
@@ -214,47 +245,95 @@ impl MapKeeper {
         self.changes.subscribe()
     }
 
-    /// Takes those that are newer than what is known.
-    pub fn learn(&self, told: Rosters) {
-        if told.cluster != self.config.cluster.name {
-            return;
-        }
+    fn update(&self, change: impl FnOnce(&mut Knowledge, &ClusterMap)) {
         let mut map = self.map.write();
-        for roster in told.rosters {
-            if !map.is_news(&roster) {
-                continue;
-            }
-            let members: Vec<u64> = roster.nodes.iter().map(|node| node.id).collect();
-            tracing::info!(
-                group = roster.group,
-                version = roster.version,
-                ?members,
-                "the desired membership of a group changed"
-            );
-            let mut rosters = map.rosters.rosters.clone();
-            rosters.retain(|known| known.group_id != roster.group_id);
-            rosters.push(roster);
-            rosters.sort_by_key(|roster| roster.group_id);
-            *map = Arc::new(ClusterMap::new(&self.config, rosters));
+        let mut known = map.known.clone();
+        change(&mut known, &map);
+        if known != map.known {
+            *map = Arc::new(ClusterMap::new(&self.config, known));
             self.changes.send_modify(|changes| *changes += 1);
         }
+    }
+
+    /// Records the identity of the replica on this node; `None` if it is blank.
+    pub fn note_replica(&self, group: GroupId, identity: Option<GroupIdentity>) {
+        self.update(|known, _| match identity {
+            Some(identity) => known.set_identity(group.get(), identity, Source::Replica),
+            None => known.set_source(group.get(), Source::Peer),
+        });
+    }
+
+    /// The log of the replica on this node is about to be set aside.
+    pub fn note_diverged(&self, group: GroupId) {
+        self.update(|known, _| known.set_source(group.get(), Source::DivergedReplica));
+    }
+
+    /// Takes the roster in the log of the replica on this node, if it is newer than the known one.
+    pub fn learn_own(&self, roster: Roster) {
+        self.update(|known, map| take_if_newer(known, map, roster));
+    }
+
+    /// Takes the rosters of a node that runs a release without group identities.
+    pub fn learn(&self, Rosters { cluster, rosters }: Rosters) {
+        self.merge(KnownGroups { cluster, rosters, ..KnownGroups::default() }, Report::Unsolicited);
+    }
+
+    /// Takes what is new in the report of another node, unless that node belongs to another cluster.
+    pub fn merge(&self, told: KnownGroups, report: Report<'_>) {
+        self.update(|known, map| {
+            if told.cluster != self.config.cluster.name || !known.merge_identities(&told, report) {
+                return;
+            }
+            // The recovered group may never have had a roster.
+            let has_none = |group: u32| {
+                told.hosted.contains(&group)
+                    && told.rosters.iter().all(|roster| roster.group_id != group)
+                    && self.config.groups.iter().any(|entry| entry.id == group && !entry.standby)
+            };
+            known.rosters.retain(|roster| roster.version > 0 || !has_none(roster.group_id));
+            for roster in told.rosters {
+                if can_belong(told.identities.get(&roster.group_id).copied(), known.identity(roster.group_id))
+                {
+                    take_if_newer(known, map, roster);
+                }
+            }
+        });
+    }
+
+    pub fn report(&self) -> KnownGroups {
+        self.map().known.to_wire(&self.config.cluster.name)
+    }
+
+    /// Leaves out the groups that were restored or recovered: such a node may belong to their predecessor.
+    pub fn report_for_older_release(&self) -> Rosters {
+        let KnownGroups { cluster, mut rosters, identities, .. } = self.report();
+        rosters.retain(|roster| can_belong(None, identities.get(&roster.group_id).copied()));
+        Rosters { cluster, rosters }
     }
 
     /// Durable on return. Blocks.
     pub fn save(&self) -> io::Result<()> {
         let _one_at_a_time = self.saving.lock();
-        self.write(&self.file(), &self.map().rosters)
+        self.write(&self.file(), &self.report())
     }
 
     /// Writes the copy beside the configuration file. Durable on return. Blocks.
     pub fn save_copy(&self) -> io::Result<()> {
         self.on_copy(|path, copied| {
-            let mut rosters = self.map().rosters.clone();
-            let is_unheard =
-                |copied: &&Roster| rosters.rosters.iter().all(|known| known.group_id != copied.group_id);
-            let unheard: Vec<Roster> = copied.iter().filter(is_unheard).cloned().collect();
-            rosters.rosters.extend(unheard);
-            self.write(path, &rosters)
+            let map = self.map();
+            let mut known = map.known.clone();
+            for roster in self.only_in_copy(&map.known) {
+                known.set_roster(roster.clone());
+                if let Some(identity) = copied.identities.get(&roster.group_id) {
+                    known.identities.entry(roster.group_id).or_insert((*identity, Source::Peer));
+                }
+            }
+            for node in known.rosters.iter_mut().flat_map(|roster| &mut roster.nodes) {
+                if let Some(configured) = map.node(node.id) {
+                    node.peer.clone_from(&configured.peer);
+                }
+            }
+            self.write(path, &known.to_wire(&self.config.cluster.name))
         })
     }
 
@@ -265,7 +344,7 @@ impl MapKeeper {
         })
     }
 
-    fn on_copy(&self, work: impl FnOnce(&Path, &[Roster]) -> io::Result<()>) -> io::Result<()> {
+    fn on_copy(&self, work: impl FnOnce(&Path, &KnownGroups) -> io::Result<()>) -> io::Result<()> {
         let (path, copied) =
             self.copy.as_ref().ok_or_else(|| io::Error::other("it has no configuration file"))?;
         let _one_at_a_time = self.saving.lock();
@@ -277,18 +356,20 @@ impl MapKeeper {
         path.with_extension(format!("partial-{}", self.config.node.id))
     }
 
-    /// Whether the copy exists or the configuration lacks a member of a group that this node hosts.
+    /// Whether the copy exists, or a group that this node hosts has a member that the configuration lacks or a
+    /// roster of one node. A snapshot with that roster would hide the members that are added later.
     pub fn needs_copy(&self) -> bool {
         let map = self.map();
         let lacks_members = |configured: &GroupEntry| {
             map.nodes_of(GroupId(configured.id)).any(|node| !configured.members.contains(&node.id))
+                || map.known.roster(configured.id).is_some_and(|roster| roster.nodes.len() == 1)
         };
         self.copy
             .as_ref()
             .is_some_and(|(path, _)| self.config.hosted_groups().any(lacks_members) || path.exists())
     }
 
-    fn write(&self, path: &Path, rosters: &Rosters) -> io::Result<()> {
+    fn write(&self, path: &Path, rosters: &KnownGroups) -> io::Result<()> {
         let rosters = rosters.encode_to_vec();
         let partial = self.partial(path);
         let mut file = File::create(&partial)?;
@@ -299,13 +380,28 @@ impl MapKeeper {
     }
 
     fn file(&self) -> PathBuf {
-        self.config.storage.data_dir.join("rosters")
+        self.config.storage.data_dir.join(FILE_NAME)
     }
 }
 
-fn decode(file: &[u8]) -> Option<Rosters> {
+fn take_if_newer(known: &mut Knowledge, map: &ClusterMap, roster: Roster) {
+    if map.is_valid(&roster)
+        && roster.version > known.roster(roster.group_id).map_or(0, |known| known.version)
+    {
+        let members: Vec<u64> = roster.nodes.iter().map(|node| node.id).collect();
+        tracing::info!(
+            group = roster.group,
+            version = roster.version,
+            ?members,
+            "the desired membership of a group changed"
+        );
+        known.set_roster(roster);
+    }
+}
+
+fn decode(file: &[u8]) -> Option<KnownGroups> {
     let (checksum, rosters) = file.strip_prefix(MAGIC)?.split_first_chunk()?;
-    (u32::from_le_bytes(*checksum) == crc32c::crc32c(rosters)).then(|| Rosters::decode(rosters).ok())?
+    (u32::from_le_bytes(*checksum) == crc32c::crc32c(rosters)).then(|| KnownGroups::decode(rosters).ok())?
 }
 
 fn members_of(groups: &[GroupEntry]) -> BTreeSet<u64> {
@@ -362,13 +458,18 @@ mod tests {
         let keeper = load().unwrap();
         keeper.save_copy().unwrap();
         assert_eq!(remembered(&load().unwrap()), [2, 3], "also after a second start without any roster");
-        assert_eq!(
-            keeper.map().rosters.rosters,
-            [],
-            "the copy is not passed on: it may be of a former cluster"
-        );
+        assert_eq!(keeper.report().rosters, [], "the copy is not passed on: it may be of a former cluster");
         keeper.learn(told("ledgermq", "group-1", 1, &[1, 4]));
         assert_eq!(remembered(&keeper), [0; 0]);
+
+        let mut moved = config.clone();
+        moved.nodes[0].peer = "trial:1".to_owned();
+        assert_eq!(remembered(&MapKeeper::load(&moved).with_copy_beside(Some(&file)).unwrap()), [0; 0]);
+        let restored = load().unwrap();
+        restored
+            .note_replica(GroupId(1), Some(GroupIdentity { id: 1, restored_ms: 1, ..Default::default() }));
+        restored.learn(told("ledgermq", "group-1", 9, &[1, 4]));
+        assert_eq!((remembered(&restored), restored.report().rosters), (vec![], vec![]));
 
         fs::write(etc.path().join("broker.toml.rosters"), "damaged").unwrap();
         assert!(load().is_err_and(|error| error.to_string().contains("broker.toml.rosters")));

@@ -36,6 +36,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use ledgermq_common::{GroupId, Newer, NodeId};
@@ -144,17 +145,15 @@ impl DataDir {
     /// aside earlier stays: it may hold the only copy of acknowledged messages.
     pub fn set_aside(&self, group: GroupId, extension: &str) -> io::Result<PathBuf> {
         let log = self.group_log(group);
-        let (mut aside, mut number) = (log.with_extension(extension), 1u64);
-        while aside.try_exists()? {
-            number += 1;
-            aside = log.with_extension(format!("{extension}.{number}"));
-        }
+        let aside = free_name(&log, extension)?;
         // First, so that a crash never leaves the state of the old log beside a new one.
         match fs::remove_dir_all(self.group_derived(group)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        fs::rename(&log, &aside)?;
+        if !(log.is_symlink() && relink(&log, &aside)?) {
+            fs::rename(&log, &aside)?;
+        }
         if let Some(parent) = log.parent() {
             File::open(parent)?.sync_all()?;
         }
@@ -189,6 +188,46 @@ impl DataDir {
     pub fn group_derived(&self, group: GroupId) -> PathBuf {
         self.root.join("groups").join(group.to_string()).join("derived")
     }
+}
+
+/// `path` with this extension, and with a number from 2 on if that name is taken.
+fn free_name(path: &Path, extension: &str) -> io::Result<PathBuf> {
+    let (mut free, mut number) = (path.with_extension(extension), 1u64);
+    while free.is_symlink() || free.try_exists()? {
+        number += 1;
+        free = path.with_extension(format!("{extension}.{number}"));
+    }
+    Ok(free)
+}
+
+/// Points the symbolic link `log` to a new directory on the disk of the old one, to which `aside` then points.
+/// Returns false if that disk has no place for it.
+fn relink(log: &Path, aside: &Path) -> io::Result<bool> {
+    let old = log.canonicalize()?;
+    let (new, parent) = (free_name(&old, "repaired")?, old.parent().unwrap_or(&old));
+    let created = if parent.metadata()?.dev() == old.metadata()?.dev() {
+        fs::create_dir(&new)
+    } else {
+        Err(io::Error::other("it is a mount point"))
+    };
+    if let Err(error) = created {
+        tracing::warn!(
+            link = %log.display(), target = %old.display(), %error,
+            "cannot create a directory beside the target of this symbolic link; the new log is stored in the data \
+             directory instead"
+        );
+        return Ok(false);
+    }
+    File::open(parent)?.sync_all()?;
+    let partial = free_name(log, "partial")?;
+    symlink(&old, aside)?;
+    symlink(&new, &partial)?;
+    fs::rename(partial, log)?;
+    tracing::warn!(
+        link = %log.display(), old = %old.display(), new = %new.display(),
+        "the symbolic link points to a new log; the old log stays in its directory until you delete that"
+    );
+    Ok(true)
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -354,6 +393,23 @@ mod tests {
             fs::read_to_string(data.group_log(group).with_file_name(name).join("superblock")).expect("kept")
         });
         assert_eq!(kept, ["first", "second", "third"]);
+    }
+
+    #[test]
+    fn a_linked_log_is_replaced_on_the_disk_that_the_link_points_to() {
+        let (dir, large) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data = DataDir::claim(dir.path(), "c", NodeId(1)).unwrap();
+        let log = data.group_log(GroupId(1));
+        data.create_durably(log.parent().unwrap()).unwrap();
+        fs::create_dir(large.path().join("log")).unwrap();
+        symlink(large.path().join("log"), &log).unwrap();
+        for content in ["first", "second"] {
+            fs::write(log.join("superblock"), content).unwrap();
+            let aside = data.set_aside(GroupId(1), DAMAGED).unwrap();
+            assert_eq!(fs::read_to_string(aside.join("superblock")).unwrap(), content);
+            assert_eq!(fs::read_dir(&log).unwrap().count(), 0);
+            assert!(log.canonicalize().unwrap().starts_with(large.path().canonicalize().unwrap()));
+        }
     }
 
     #[test]

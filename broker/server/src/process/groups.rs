@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_common::clock::SystemClock;
+use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_common::{GroupId, GroupName, NodeId};
 use ledgermq_edge::quotas::Quotas;
 use ledgermq_peers::PeerTls;
 use ledgermq_raft_store::io::{Disk, RealDisk};
 use ledgermq_raft_store::store::{StoreConfig, WriterSpawn};
-use ledgermq_raft_store::{Environment, Group, GroupConfig, Member, Retention, Timings};
+use ledgermq_raft_store::{Environment, Group, GroupConfig, Member, Retention, StartOptions, Timings};
 use ledgermq_state::{BrokerState, CheckpointMode, StateConfig};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -115,7 +115,15 @@ pub async fn open(
         proposers: Some(tokio::runtime::Handle::current()),
         seed: election_seed(config.node_id(), id),
     };
-    let replica = Replica { shared, name, config: group_config, environment, make_state };
+    let configured = config.nodes.iter().filter(|node| entry.members.contains(&node.id));
+    let options = StartOptions {
+        auto_bootstrap: config.cluster.auto_bootstrap,
+        started_at: SystemClock.now(),
+        configured: configured
+            .map(|node| Member { node: NodeId(node.id), peer_addr: node.peer.clone() })
+            .collect(),
+    };
+    let replica = Replica { shared, name, options, config: group_config, environment, make_state };
     if is_incomplete {
         replica.try_replace().await?;
     }
@@ -185,7 +193,6 @@ pub fn members(maps: &MapKeeper, group: GroupId) -> Vec<Member> {
 
 /// Another number for every replica, and another one at each start.
 fn election_seed(node: NodeId, group: GroupId) -> u64 {
-    use ledgermq_common::clock::Clock as _;
     let mut text = [0u8; 24];
     text[..8].copy_from_slice(&node.get().to_le_bytes());
     text[8..16].copy_from_slice(&u64::from(group.get()).to_le_bytes());

@@ -28,7 +28,9 @@ mod diverged_logs;
 pub mod drain;
 mod frame_repair;
 mod groups;
+pub mod init;
 mod kafka;
+mod known_groups;
 mod mqtt;
 mod node;
 mod ports;
@@ -74,6 +76,7 @@ pub use closed_groups::Closed;
 use closed_groups::ClosedGroups;
 pub use cluster_map::{ClusterMap, MapKeeper};
 use data_dir::DataDir;
+pub use known_groups::Report;
 pub use node::Node;
 use raft_runtime::RaftRuntime;
 use spare_room::SpareRoom;
@@ -274,6 +277,7 @@ impl Broker {
         let peer_routes = PeerServer::transport()
             .add_service(peers.service())
             .add_service(frame_repair::service(&config.cluster.name, &data_dir))
+            .add_service(admin::rosters::service(Arc::clone(&node)))
             .add_service(forward_service_with(
                 executor.clone(),
                 Arc::clone(edge.drain()),

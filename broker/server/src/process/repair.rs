@@ -7,7 +7,8 @@
 //! | a damaged log in a group of several | below |
 //! | a log that begins behind every snapshot that can be restored | as a damaged one |
 //! | a log whose history the group does not have | likewise, but it is renamed to `log.diverged`, and it also waits in a group of one, whose other members it has yet to hear of |
-//! | either in a group of one | refused: there is nobody to receive it from |
+//! | a log that another history contests | it stays closed until the operator deletes the marker or the log |
+//! | a damaged log in a group of one | refused: there is nobody to receive it from |
 //! | a full disk, without the little that a start writes | it is tried until there is room |
 //! | a log of another node, a newer format, a lock, an I/O error | refused: nothing is wrong with the bytes |
 //!
@@ -32,7 +33,9 @@ use std::time::Duration;
 use ledgermq_common::{GroupId, GroupName};
 use ledgermq_raft_store::group::OpenGroupError;
 use ledgermq_raft_store::store::OpenError;
-use ledgermq_raft_store::{DIVERGED_MARKER, Environment, Group, GroupConfig, REPAIR_MARKER};
+use ledgermq_raft_store::{
+    CONTESTED_MARKER, DIVERGED_MARKER, Environment, Group, GroupConfig, REPAIR_MARKER, StartOptions,
+};
 use ledgermq_state::{BrokerState, OpenStateError};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
@@ -44,6 +47,7 @@ use super::groups::{Shared, members, with_causes};
 
 /// An intact replica stays closed for at most this long: the group may need its vote.
 const REPLACE_INTACT_WITHIN: Duration = Duration::from_secs(10);
+const MARKER_POLL: Duration = Duration::from_secs(1);
 const FULL_DISK_RETRY: Duration = Duration::from_millis(500);
 /// Much longer than an election: where the group can have a leader, that leader replaces the whole log.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -54,9 +58,11 @@ enum Repair {
     Patched,
 }
 
-/// Whether the running replica recorded that its log must be replaced.
+/// Whether the running replica recorded that its log cannot be used as it is.
 pub fn is_marked(data_dir: &DataDir, group: GroupId) -> bool {
-    [REPAIR_MARKER, DIVERGED_MARKER].iter().any(|marker| data_dir.group_log(group).join(marker).exists())
+    [REPAIR_MARKER, DIVERGED_MARKER, CONTESTED_MARKER]
+        .iter()
+        .any(|marker| data_dir.group_log(group).join(marker).exists())
 }
 
 /// The directories of one replica, and how its state is made from them.
@@ -65,6 +71,7 @@ pub struct Replica<'a, MakeState> {
     pub name: &'a GroupName,
     pub config: GroupConfig,
     pub environment: Environment,
+    pub options: StartOptions,
     /// Blocks.
     pub make_state: MakeState,
 }
@@ -74,7 +81,7 @@ where
     MakeState: Fn(PathBuf) -> Result<Arc<BrokerState>, OpenStateError> + Clone + Send + 'static,
 {
     pub async fn open(&self) -> Result<(Group, Arc<BrokerState>), String> {
-        let damage = match self.try_open().await? {
+        let damage = match self.open_uncontested().await? {
             Ok(opened) => return Ok(opened),
             Err(OpenGroupError::Diverged { reason }) => return self.rejoin_after_divergence(&reason).await,
             Err(
@@ -97,6 +104,18 @@ where
         self.try_open().await?.map_err(|e| with_causes(&e))
     }
 
+    /// Waits for the operator's decision if the log is contested.
+    async fn open_uncontested(&self) -> Result<Result<(Group, Arc<BrokerState>), OpenGroupError>, String> {
+        let opened = self.try_open().await?;
+        let Err(error @ OpenGroupError::Contested { marker, .. }) = &opened else { return Ok(opened) };
+        tracing::error!(group = %self.name, "this replica is stopped: {error}");
+        self.shared.closed.set(self.name, Closed::Waiting(error.to_string()));
+        while tokio::fs::try_exists(marker).await.unwrap_or(true) {
+            tokio::time::sleep(MARKER_POLL).await;
+        }
+        self.try_open().await
+    }
+
     /// Steps 1 and 2 for a log that opens but is incomplete. Changes nothing if no leader responds in time.
     pub async fn try_replace(&self) -> Result<(), String> {
         let Ok(replaced) = tokio::time::timeout(REPLACE_INTACT_WITHIN, self.replace()).await else {
@@ -113,6 +132,7 @@ where
             format!("its log has diverged, and is kept in place until a leader replaces it: {reason}");
         tracing::error!(%group, "this replica is stopped: {waiting}");
         self.shared.closed.set(group, Closed::Waiting(waiting));
+        self.shared.maps.note_diverged(id);
         self.replace().await?;
         let aside = self.on_disk(move |data_dir| data_dir.set_aside(id, DIVERGED)).await?;
         let aside = aside.map_err(|e| format!("failed to set the diverged log aside: {e}"))?;
@@ -180,7 +200,12 @@ where
             let error = match self.on_disk(move |data_dir| make_state(data_dir.group_derived(id))).await? {
                 Ok(state) => {
                     let machine = Arc::clone(&state) as _;
-                    let opening = Group::open(self.current_config(), machine, self.environment.clone());
+                    let opening = Group::open_with(
+                        self.current_config(),
+                        machine,
+                        self.environment.clone(),
+                        self.options.clone(),
+                    );
                     match self.on_raft(opening).await? {
                         Err(error) if error.lacks_room() => with_causes(&error),
                         opened => return Ok(opened.map(|group| (group, state))),

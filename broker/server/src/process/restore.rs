@@ -22,14 +22,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_backup::{Backup, BackupError, GroupBackup};
-use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_common::times::date_of;
-use ledgermq_common::{GroupId, LogIndex, PhysicalOffset, Term};
+use ledgermq_common::{GroupId, LogIndex, NodeId, PhysicalOffset, Term};
 use ledgermq_peers::{Connect as _, PeerTls};
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
-use ledgermq_proto::admin::{BackupBase, BackupEntries, NodeAddresses, Roster, Rosters};
+use ledgermq_proto::admin::{BackupBase, BackupEntries, NodeAddresses, Roster};
+use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_raft_store::EntryId;
-use ledgermq_raft_store::group::{Base, Import};
+use ledgermq_raft_store::group::{Base, Founding, Import};
 use ledgermq_raft_store::io::RealDisk;
 use ledgermq_raft_store::store::{EntryKind, Identity, SnapshotBoundary, StoreConfig, StoredEntry};
 use ledgermq_state::{Command, ReleaseLog};
@@ -37,7 +38,7 @@ use prost::Message as _;
 
 pub use self::check::{Gap, check};
 use super::StartError;
-use super::cluster_map::MapKeeper;
+use super::cluster_map::{self, MapKeeper};
 use super::data_dir::DataDir;
 use crate::config::{BrokerConfig, GroupEntry, NodeEntry};
 use crate::execution::{HostedGroup, roster};
@@ -135,20 +136,29 @@ pub async fn restore(
         refuse_small_disk(root, needed_bytes)?;
     }
     data_dir.create_durably(&unfinished)?;
-    let mut restored = Vec::new();
+    // The operator may have deleted only the groups of the old cluster.
+    match fs::remove_file(root.join(cluster_map::FILE_NAME)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+        _ => {}
+    }
+    let (maps, mut restored) = (MapKeeper::load(config), Vec::new());
     for (entry, saved) in &groups {
         let (node, mut end) = (restored_on(entry), None);
         let gap = gaps.iter().find(|gap| gap.group == entry.name).cloned();
         if node == config.node.id {
             let directory = unfinished.join(entry.id.to_string());
             data_dir.create_durably(&directory.join("log"))?;
-            end = Some(write_log(config, entry, saved, &directory, until, gap.as_ref()).await?);
+            let (log_end, identity) =
+                write_log(config, entry, saved, &directory, until, gap.as_ref()).await?;
+            end = Some(log_end);
+            maps.note_replica(GroupId(entry.id), Some(identity));
             File::create(directory.join(NOT_REPLICATED))?.sync_all()?;
             File::open(&directory)?.sync_all()?;
         }
         restored.push(Restored { group: entry.name.clone(), node, end, gap });
     }
-    activate_added_groups(config, &groups)?;
+    activate_added_groups(&maps, &groups);
+    maps.save()?;
     fs::rename(unfinished, finished)?;
     File::open(data_dir.root())?.sync_all()?;
     Ok(restored)
@@ -170,7 +180,8 @@ fn refuse_data(root: &Path, groups: &Path) -> Result<(), RestoreError> {
 
 /// A group that `add-group` added keeps `standby = true` in the configuration. Its roster is saved now, so that
 /// the new cluster never places a message without that group.
-fn activate_added_groups(config: &BrokerConfig, groups: &[(&GroupEntry, &GroupBackup)]) -> io::Result<()> {
+fn activate_added_groups(maps: &MapKeeper, groups: &[(&GroupEntry, &GroupBackup)]) {
+    let config = maps.config();
     let addresses = |NodeEntry { id, peer, client, remoting }| NodeAddresses { id, peer, client, remoting };
     let added = groups.iter().filter(|(entry, _)| entry.standby).map(|(entry, saved)| {
         let members = config.nodes.iter().filter(|node| entry.members.contains(&node.id));
@@ -178,13 +189,7 @@ fn activate_added_groups(config: &BrokerConfig, groups: &[(&GroupEntry, &GroupBa
         nodes.sort_by_key(|node| node.id);
         Roster { group_id: entry.id, group: entry.name.clone(), version: saved.roster_version() + 1, nodes }
     });
-    let rosters: Vec<_> = added.collect();
-    if rosters.is_empty() {
-        return Ok(());
-    }
-    let maps = MapKeeper::load(config);
-    maps.learn(Rosters { cluster: config.cluster.name.clone(), rosters });
-    maps.save()
+    added.for_each(|roster| maps.learn_own(roster));
 }
 
 /// Each group of the backup with what the configuration says of it.
@@ -260,7 +265,7 @@ async fn write_log(
     directory: &Path,
     until: Option<UnixMillis>,
     gap: Option<&Gap>,
-) -> Result<LogEnd, RestoreError> {
+) -> Result<(LogEnd, GroupIdentity), RestoreError> {
     let store = StoreConfig {
         segment_bytes: saved.segment_bytes(),
         ..StoreConfig::in_directory(directory.join("log"))
@@ -290,8 +295,9 @@ async fn write_log(
     });
     // Gives the missing messages up. Otherwise no other member could join, and every read of one would fail.
     let release = gap.map(|gap| Command::ReleaseLog(ReleaseLog { below: gap.log_start }).encode(end.at));
-    import.finish(config.advertised_peer(), new_roster.into_iter().chain(release)).await?;
-    Ok(end)
+    let members = group.members.iter().copied().map(NodeId).collect();
+    let import = import.with_founding(Founding { at: SystemClock.now(), members, is_repeat: false });
+    Ok((end, import.finish(config.advertised_peer(), new_roster.into_iter().chain(release)).await?))
 }
 
 fn base_of(saved: &GroupBackup) -> Result<Option<Base>, RestoreError> {
@@ -345,10 +351,18 @@ pub(super) fn hold_until_replicated(
     let (hosted, maps) = (Arc::clone(hosted), Arc::clone(maps));
     Some(async move {
         loop {
-            let (status, members) = (hosted.group().status(), maps.map().raft_members(hosted.id()));
-            let is_settled =
-                status.is_voter && !status.is_changing_voters && status.applied >= status.members_at;
-            let voting = members.iter().filter(|member| status.voters.contains(&member.node)).count();
+            let status = hosted.group().status();
+            let members: Vec<u64> = match hosted.state().roster() {
+                Some(roster) => roster.nodes.iter().map(|node| node.id).collect(),
+                None => maps.map().nodes_of(hosted.id()).map(|node| node.id).collect(),
+            };
+            // Until the first election the state may have a roster of the old group.
+            let has_led = status.is_leader_ready || status.voters.len() > 1;
+            let is_settled = has_led
+                && status.is_voter
+                && !status.is_changing_voters
+                && status.applied >= status.members_at;
+            let voting = members.iter().filter(|member| status.voters.contains(&NodeId(**member))).count();
             if is_settled && (voting == members.len() || (!needs_all && voting * 2 > members.len())) {
                 break;
             }

@@ -121,6 +121,7 @@ impl Supervisor {
         if let Some(held) = restore::hold_until_replicated(data_dir, hosted, maps) {
             tasks.spawn(held);
         }
+        maps.note_replica(hosted.id(), hosted.group().identity());
         self.peers.add(hosted.group());
         self.executor.add(Arc::clone(hosted));
         closed.opened(&self.name);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ledgermq_common::{ConsumerGroupName, GroupName, TopicName};
 use ledgermq_edge::group_call::ConsumerGroupDescription;
 use ledgermq_edge::topology::{ClusterView, TopicKnowledge, Topology};
+use ledgermq_proto::raft::GroupIdentity;
 use tokio::sync::watch;
 
 use super::cluster_map::MapKeeper;
@@ -33,6 +34,13 @@ impl BrokerTopology {
 impl Topology for BrokerTopology {
     fn cluster(&self) -> Option<Arc<ClusterView>> {
         Some(Arc::clone(&self.maps.map().view))
+    }
+
+    fn identity(&self, group: &GroupName) -> Option<GroupIdentity> {
+        self.executor.group(group).and_then(|hosted| hosted.group().identity()).or_else(|| {
+            let map = self.maps.map();
+            map.known.identity(map.view.groups.get(group)?.id.get())
+        })
     }
 
     fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge {

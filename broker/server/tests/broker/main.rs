@@ -11,6 +11,7 @@ mod differing_filters;
 mod encrypted_nodes;
 mod failover;
 mod full_disk;
+mod group_identity;
 mod growth;
 mod http_api;
 mod incomplete_copies;

@@ -1,10 +1,13 @@
 //! The files in a log directory that keep a finding about its history across restarts.
 //!
-//! Both are UTF-8 text for the operator to read, and are written under a temporary name first.
+//! They are UTF-8 text for the operator to read, and are written under a temporary name first.
 //!
 //! | File | Line 1 | Line 2 | Meaning |
 //! |---|---|---|---|
 //! | `diverged` | `ledgermq-diverged 1` | the reason | the group does not have this history; the log is not opened again. The presence of the file counts, whatever it contains |
+//! | `contested` | `ledgermq-contested 1` | the reason | another history claims this replica; the log is not opened until the operator deletes the file |
+//! | `group-identity` | `ledgermq-group-identity 1` | see [`identity`](super::identity) | the group that the log belongs to |
+//! | `may-bootstrap` | | | `ledgermq init` allows this blank log to create its group; removed once the log is not blank |
 //! | `rolled-back` | `ledgermq-rolled-back 1` | `<term> <index>` | the replica acknowledged this entry and lost it; removed when the log has it again |
 
 use std::io;
@@ -13,11 +16,15 @@ use std::sync::Arc;
 
 use ledgermq_common::{LogIndex, Term};
 
-use crate::io::Disk;
+use crate::io::{Disk, unreadable};
 use crate::machine::EntryId;
 
 /// The name of the file that marks a log as diverged.
 pub const DIVERGED: &str = "diverged";
+/// The name of the file that keeps a log closed until the operator has chosen between two histories.
+pub const CONTESTED: &str = "contested";
+/// The name of the file that allows a bootstrap which is not automatic.
+pub const BOOTSTRAP_PERMIT: &str = "may-bootstrap";
 const ROLLED_BACK: &str = "rolled-back";
 const BYTES_MAX: usize = 4096;
 
@@ -38,8 +45,18 @@ impl Markers {
         self.read(DIVERGED)
     }
 
-    pub(super) fn mark_diverged(&self, reason: &str) -> io::Result<()> {
-        self.write(DIVERGED, reason)
+    /// Returns why the log is contested, if it is.
+    pub(crate) fn contested(&self) -> io::Result<Option<String>> {
+        self.read(CONTESTED)
+    }
+
+    /// Does not open the file, which another user may own.
+    pub(super) fn has_bootstrap_permit(&self) -> io::Result<bool> {
+        Ok(self.disk.list(&self.directory)?.iter().any(|name| name == BOOTSTRAP_PERMIT))
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
     }
 
     /// Returns the entry that the replica acknowledged and lost.
@@ -65,18 +82,18 @@ impl Markers {
     }
 
     /// Returns the second line.
-    fn read(&self, name: &str) -> io::Result<Option<String>> {
+    pub(super) fn read(&self, name: &str) -> io::Result<Option<String>> {
         let file = match self.disk.open(&self.directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
+            file => file.map_err(|error| unreadable(&self.path(name), &error))?,
         };
         let mut text = vec![0; BYTES_MAX];
-        let read = file.read_at(&mut text, 0)?;
+        let read = file.read_at(&mut text, 0).map_err(|error| unreadable(&self.path(name), &error))?;
         text.truncate(read);
         Ok(Some(String::from_utf8_lossy(&text).lines().nth(1).unwrap_or_default().to_owned()))
     }
 
-    fn write(&self, name: &str, line: &str) -> io::Result<()> {
+    pub(super) fn write(&self, name: &str, line: &str) -> io::Result<()> {
         let temporary = self.directory.join(format!("{name}.new"));
         let file = self.disk.create(&temporary)?;
         file.write_at(format!("ledgermq-{name} 1\n{line}\n").as_bytes(), 0)?;
@@ -85,7 +102,7 @@ impl Markers {
         self.disk.sync_directory(&self.directory)
     }
 
-    fn remove(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         match self.disk.remove(&self.directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.and_then(|()| self.disk.sync_directory(&self.directory)),

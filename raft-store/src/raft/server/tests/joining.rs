@@ -33,6 +33,11 @@ async fn node_2(directory: &Path, replica: ReplicaId) -> (Group, PeerServer) {
     follower(directory, replica, Arc::new(RealDisk), Arc::default()).await
 }
 
+/// A sole voter waits for the peers that its owner names.
+fn forget_peers(group: &Group) {
+    group.set_members(members().into_iter().filter(|member| member.node == group.node()).collect());
+}
+
 /// By the timer, by the suspicion that its leader is gone (nobody answers at that one's address), by a trigger
 /// with and without a pre-vote, and by a leader that hands over to it. Nor does it vote as its predecessor.
 async fn assert_never_stands(group: &Group, server: &PeerServer, after: &str) {
@@ -117,6 +122,7 @@ async fn a_replica_that_a_membership_means_stands_at_once_and_after_a_restart() 
                 let append = append_of_the_tail(&log, group.port().address, TAIL).await;
                 server.heartbeat(Request::new(append)).await.expect("answered");
             }
+            forget_peers(&group);
             let mut leadership = group.leadership();
             let leads = leadership.wait_for(|now| now.is_leader_ready);
             let led = tokio::time::timeout(Duration::from_secs(20), leads).await;
@@ -137,6 +143,7 @@ async fn a_change_of_voters_that_was_left_half_way_is_finished_by_the_next_leade
     let (group, server) = node_2(&directory.path().join("own"), REPLICA).await;
     let append = append_of_the_tail(&log, group.port().address, TAIL).await;
     server.heartbeat(Request::new(append)).await.expect("answered");
+    forget_peers(&group);
     let finished = tokio::time::timeout(Duration::from_secs(20), async {
         while group.status().members_at <= Some(LogIndex(TAIL)) {
             tokio::time::sleep(Duration::from_millis(5)).await;
