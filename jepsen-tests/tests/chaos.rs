@@ -101,15 +101,30 @@ fn a_run_is_judged_and_a_spoilt_history_is_not_passed() -> Result<()> {
 /// snapshot corrupted, loses its disk, and finally a dead node is replaced.
 #[test]
 fn an_operator_episode_keeps_every_acknowledged_message() -> Result<()> {
+    operate(
+        "--episode 291 --steps 9 --without slow-disks,cold-roll-back,restore-twice,trial-restore,recover-twice",
+        &["add-node", "backup", "purge", "roll-back-disk", "damage-snapshot", "lose-disk", "replace-node"],
+    )
+}
+
+/// A single node grows to three, is rolled back to when it was alone, and starts first. Restores and recoveries follow.
+#[test]
+fn no_snapshot_restore_or_recovery_of_an_operator_episode_splits_the_group() -> Result<()> {
+    operate(
+        "--episode 472 --steps 7 --without purge,slow-disks,backup,damage-logs,kill,secure,lose-disk,remove-node,\
+         replace-node,restore,recover,roll-back-disk,add-group,update-configs",
+        &["cold-roll-back", "trial-restore", "restore-twice", "recover-twice"],
+    )
+}
+
+fn operate(episode: &str, kinds: &[&str]) -> Result<()> {
     let folder = tempfile::tempdir()?.keep();
-    let command = "operate --episode 291 --steps 9 --without slow-disks --pause 200ms --out";
+    let command = format!("operate {episode} --pause 200ms --out");
     let out = folder.display().to_string();
     let run = chaos(&command.split(' ').chain([out.as_str()]).collect::<Vec<_>>())?;
     let said = text(&run.stdout);
     ensure!(run.status.success(), "{}\n{said}\n{}", run.status, text(&run.stderr));
-    for kind in
-        ["add-node", "backup", "purge", "roll-back-disk", "damage-snapshot", "lose-disk", "replace-node"]
-    {
+    for kind in kinds {
         let count = said.lines().find_map(|line| line.trim().strip_prefix(kind)?.trim().parse::<u32>().ok());
         ensure!(count > Some(0), "the episode has no step {kind} any more; choose another one:\n{said}");
     }

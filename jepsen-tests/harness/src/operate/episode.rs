@@ -4,7 +4,7 @@
 //! |---|---|
 //! | after each step | the cluster is healthy, sends succeed, and each affected node has every acknowledged message |
 //! | after each backup | a cluster restored from it has every message that was acknowledged before the command |
-//! | at the end | every node has every acknowledged message; the replicas' states and logs are identical |
+//! | at the end | every node has, and the consumer group has received, every acknowledged message; the replicas' states and logs are identical |
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use ledgermq_common::output;
 use tokio::time::{Instant, sleep};
 
 use super::Counts;
+use super::consumer::Consumer;
 use super::faults::DiskCopy;
 use super::ledger::{self, Ledger, Load, Stored};
 use super::plan::{Plan, Step};
@@ -47,6 +48,7 @@ pub struct Episode<'a> {
     pub counts: &'a mut Counts,
     pub site: Site,
     pub load: Load,
+    consumer: Consumer,
     pub older: Option<&'a PathBuf>,
     pub has_faulty_disks: bool,
     /// The user of the load, once access control is on.
@@ -83,6 +85,7 @@ pub async fn run(
         counts,
         site: Site::new(cluster, shell, plan.start.groups),
         load: Load::new(Ledger::new("ledger-0".to_owned())),
+        consumer: Consumer::default(),
         older,
         has_faulty_disks: plan.start.has_faulty_disks,
         application: None,
@@ -177,7 +180,11 @@ impl Episode<'_> {
             Step::Kill { nodes } => self.kill(nodes).await,
             Step::LoseDisk { node } => self.lose_disk(*node).await,
             Step::CopyDisk { node } => self.copy_disk(*node).await,
-            Step::RollBackDisk { node } => self.roll_back_disk(*node).await,
+            Step::RollBackDisk { node } => self.roll_back_disk(*node, &[*node]).await,
+            Step::ColdRollBack { node, order } => self.roll_back_disk(*node, order).await,
+            Step::RestoreTwice { order } => self.restore_twice(order).await,
+            Step::TrialRestore => self.trial_restore().await,
+            Step::RecoverTwice { survivor, rival } => self.recover_twice(*survivor, *rival).await,
             Step::DamageSnapshot { node, group, damage } => {
                 self.damage_snapshot(*node, *group, *damage).await
             }
@@ -203,6 +210,7 @@ impl Episode<'_> {
         self.site.supervised(self.load.set_producer(None)).await?;
         self.load.check_no_failure()?;
         let (ledger, nodes) = (self.load.ledger(), self.site.nodes());
+        self.finish_consuming(&ledger).await?;
         for node in &nodes {
             self.check(&ledger, Some(*node)).await?;
         }
@@ -233,8 +241,19 @@ impl Episode<'_> {
             total_deadline: self.settings.timeout,
             ..ClientOptions::default()
         };
+        self.consumer
+            .subscribe(&self.site.connect(&self.site.access_points()?).await?, &self.load.ledger().topic);
         let client = Client::connect(&self.site.access_points()?, options).await?;
         self.site.supervised(self.load.set_producer(Some(client.producer()))).await
+    }
+
+    /// Stops the consumer once it has received every message of the ledger.
+    pub async fn finish_consuming(&mut self, ledger: &Ledger) -> anyhow::Result<()> {
+        let consumer = &self.consumer;
+        self.counts.consumed +=
+            self.site.until("the consumer group", async |_| consumer.check(ledger)).await?;
+        self.consumer.stop().await;
+        Ok(())
     }
 
     pub async fn wait_acks(&mut self, more: u64) -> anyhow::Result<()> {

@@ -79,7 +79,8 @@ impl Episode<'_> {
         Ok(format!("the copy ends at or before entry {index} of group-1"))
     }
 
-    pub async fn roll_back_disk(&mut self, node: u64) -> anyhow::Result<String> {
+    /// `order` has the node, and the others that are stopped with it, in the order of their start.
+    pub async fn roll_back_disk(&mut self, node: u64, order: &[u64]) -> anyhow::Result<String> {
         let DiskCopy { dir: copy, index: copied, is_only_voter } =
             self.copies.remove(&node).context("the disk was not copied")?;
         let flushed = self.site.until("entries that the copy lacks", async |site| {
@@ -96,16 +97,13 @@ impl Episode<'_> {
         files::empty(&data_dir)?;
         files::copy(&copy, &data_dir)?;
         self.site.expect_repair(node);
-        if is_only_voter {
-            // The node leads its old group until a peer contacts it, so clients must stay away until then.
-            self.site.supervised(self.load.set_producer(None)).await?;
-            self.site.start(Broker(node))?;
-            self.site.wait_healthy().await?;
-            self.connect_load().await?;
-        } else {
-            self.site.start(Broker(node))?;
-        }
-        Ok(format!("group-1 went back from entry {flushed} to {copied} or less"))
+        order
+            .iter()
+            .filter(|other| **other != node)
+            .try_for_each(|other| self.site.kill(*other).map(drop))?;
+        self.start_in_order(order).await?;
+        let then = if is_only_voter { ", when it was the only voter" } else { "" };
+        Ok(format!("group-1 went back from entry {flushed} to {copied} or less{then}"))
     }
 
     /// Damages the snapshot that the replica's log starts from, then takes a backup from that replica.
@@ -254,6 +252,8 @@ impl Episode<'_> {
         for node in nodes {
             self.check(&old, Some(node)).await?;
         }
+        self.finish_consuming(&old).await?;
+        self.connect_load().await?;
         self.site.admin(&["topic", "delete", &old.topic]).await?;
         self.backup = None;
         self.fill(&fillers, u64::from(PURGE_MARGIN_ENTRIES), 1).await?;

@@ -45,6 +45,11 @@ impl Ledger {
         Self { topic, ..Self::default() }
     }
 
+    /// Of the acknowledged messages, oldest first.
+    pub fn bodies(&self) -> impl Iterator<Item = String> {
+        self.acknowledged.keys().copied().map(body)
+    }
+
     /// Returns the number of acknowledged messages, each of which is in `found` once, at the offset of its
     /// receipt. `found` may have later messages as well.
     pub fn check(&self, found: &[Stored]) -> anyhow::Result<u64> {
@@ -126,6 +131,11 @@ impl Load {
     pub async fn replace_ledger(&self, ledger: Ledger) -> Ledger {
         let _between_sends = self.producer.lock().await;
         std::mem::replace(&mut self.progress.lock().ledger, ledger)
+    }
+
+    /// Gives up the messages that were acknowledged after a backup. The send in flight will count.
+    pub fn rewind(&self, saved: Ledger) {
+        self.progress.lock().ledger = saved;
     }
 
     pub fn ledger(&self) -> Ledger {

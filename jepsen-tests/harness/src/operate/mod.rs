@@ -8,16 +8,19 @@
 //! | `plan` | draws an episode's steps, within what a broker group can survive |
 //! | `site` | the processes: supervision, commands, health |
 //! | `ledger` | the load, and the check of every acknowledged message |
+//! | `consumer` | the consumer group of the load |
 //! | `episode` | runs the steps and the checks after each |
-//! | `procedures`, `faults` | the steps; each returns the evidence that it happened |
+//! | `procedures`, `faults`, `rivals` | the steps; each returns the evidence that it happened |
 //! | `files` | copies and corrupts data directories |
 
+mod consumer;
 mod episode;
 mod faults;
 mod files;
 mod ledger;
 mod plan;
 mod procedures;
+mod rivals;
 mod site;
 
 use std::collections::BTreeMap;
@@ -115,6 +118,7 @@ struct Counts {
     episodes: u64,
     violations: u64,
     acknowledged: u64,
+    consumed: u64,
     /// Comparisons of an acknowledged message with what a node or a backup returned.
     compared: u64,
     backups_checked: u64,
@@ -136,6 +140,7 @@ impl Counts {
             ("restarts after an exit", self.restarts_after_exit),
             ("backups restored and checked", self.backups_checked),
             ("messages acknowledged", self.acknowledged),
+            ("messages consumed", self.consumed),
             ("messages compared", self.compared),
             ("episodes", self.episodes),
             ("violations", self.violations),

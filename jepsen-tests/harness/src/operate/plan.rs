@@ -40,6 +40,10 @@ pub enum Kind {
     DamageSnapshot,
     DamageLogs,
     SlowDisks,
+    ColdRollBack,
+    RestoreTwice,
+    TrialRestore,
+    RecoverTwice,
 }
 
 impl Display for Kind {
@@ -131,6 +135,19 @@ pub enum Step {
     SlowDisks {
         sync_ms: u64,
     },
+    /// The disk is rolled back while all nodes are down, and they start in this order.
+    ColdRollBack {
+        node: u64,
+        order: Vec<u64>,
+    },
+    RestoreTwice {
+        order: Vec<u64>,
+    },
+    TrialRestore,
+    RecoverTwice {
+        survivor: u64,
+        rival: u64,
+    },
 }
 
 impl Step {
@@ -156,6 +173,10 @@ impl Step {
             Self::DamageSnapshot { .. } => Kind::DamageSnapshot,
             Self::DamageLogs { .. } => Kind::DamageLogs,
             Self::SlowDisks { .. } => Kind::SlowDisks,
+            Self::ColdRollBack { .. } => Kind::ColdRollBack,
+            Self::RestoreTwice { .. } => Kind::RestoreTwice,
+            Self::TrialRestore => Kind::TrialRestore,
+            Self::RecoverTwice { .. } => Kind::RecoverTwice,
         }
     }
 
@@ -169,6 +190,8 @@ impl Step {
             Self::Kill { nodes } | Self::DamageLogs { nodes } => nodes.clone(),
             Self::Restore { nodes } => (1..=*nodes).collect(),
             Self::Recover { survivor, stale } => stale.iter().chain([survivor]).copied().collect(),
+            Self::ColdRollBack { order, .. } | Self::RestoreTwice { order } => order.clone(),
+            Self::RecoverTwice { survivor, rival } => vec![*survivor, *rival],
             _ => Vec::new(),
         }
     }
@@ -194,6 +217,9 @@ impl Display for Step {
             }
             Self::DamageSnapshot { node, group, damage } => write!(f, " {node}, group-{group}, {damage:?}"),
             Self::SlowDisks { sync_ms } => write!(f, " {sync_ms} ms"),
+            Self::ColdRollBack { node, order } => write!(f, " {node}, starting {order:?}"),
+            Self::RestoreTwice { order } => write!(f, " on {order:?}"),
+            Self::RecoverTwice { survivor, rival } => write!(f, " from {survivor} and {rival}"),
             _ => Ok(()),
         }?;
         match self {
@@ -295,7 +321,8 @@ impl Model {
             Kind::AddGroup => (is_raised && self.groups < GROUPS_MAX, 25),
             Kind::Backup => (is_upgraded, 4),
             Kind::Restore => (is_raised, 2),
-            Kind::Recover => (is_raised && is_redundant, 3),
+            Kind::TrialRestore => (is_raised, 3),
+            Kind::Recover | Kind::RecoverTwice | Kind::RestoreTwice => (is_raised && is_redundant, 3),
             Kind::Upgrade => (!is_upgraded, 20),
             Kind::Downgrade => (self.release == Release::Upgraded, 10),
             Kind::RaiseLevel => (self.release == Release::Upgraded, 20),
@@ -304,7 +331,9 @@ impl Model {
             Kind::Kill => (true, 4),
             Kind::LoseDisk => (is_upgraded && is_redundant, 6),
             Kind::CopyDisk => (self.copied.is_empty(), 8),
-            Kind::RollBackDisk => (is_raised && is_redundant && !self.copied.is_empty(), 10),
+            Kind::RollBackDisk | Kind::ColdRollBack => {
+                (is_raised && is_redundant && !self.copied.is_empty(), 10)
+            }
             Kind::DamageSnapshot => (is_upgraded && is_redundant && !self.purged.is_empty(), 10),
             Kind::DamageLogs => (is_upgraded && is_redundant, 3),
             Kind::SlowDisks => (is_upgraded && self.has_faulty_disks, 10),
@@ -389,7 +418,25 @@ impl Model {
                 Step::DamageLogs { nodes: victims.take(self.groups as usize).collect() }
             }
             Kind::SlowDisks => Step::SlowDisks { sync_ms: 100 * (1 + self.dice.below(5)) },
+            Kind::ColdRollBack => {
+                Step::ColdRollBack { node: self.copied.pop_first().unwrap_or(node), order: self.shuffled() }
+            }
+            Kind::RestoreTwice => {
+                self.copied.clear();
+                Step::RestoreTwice { order: self.shuffled() }
+            }
+            Kind::TrialRestore => Step::TrialRestore,
+            Kind::RecoverTwice => {
+                self.copied.clear();
+                let rival = self.shuffled().into_iter().find(|other| *other != node).unwrap_or(node);
+                Step::RecoverTwice { survivor: node, rival }
+            }
         }
+    }
+
+    fn shuffled(&mut self) -> Vec<u64> {
+        let mut left = self.nodes.clone();
+        std::iter::from_fn(|| left.take(&pick(&mut self.dice, &left))).take(self.nodes.len()).collect()
     }
 
     fn move_to(&mut self, release: Release, step: Step) -> Step {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use ledgermq_client::{Client, ClientOptions, Credentials, Message, SendError};
 use ledgermq_cluster::Member::{self, Broker};
-use ledgermq_cluster::http_get;
+use ledgermq_cluster::{Prepared, http_get};
 use ledgermq_proto::admin::ClusterStatusResponse;
 
 use super::episode::{self, Episode, Layout};
@@ -131,7 +131,7 @@ impl Episode<'_> {
     }
 
     /// Returns the directory, and the messages that it must hold.
-    async fn back_up(&mut self, kill: Option<Interruption>) -> anyhow::Result<(PathBuf, Ledger)> {
+    pub async fn back_up(&mut self, kill: Option<Interruption>) -> anyhow::Result<(PathBuf, Ledger)> {
         let backup = self.backup.take().unwrap_or_else(|| self.dir.join(self.new_name("backup")));
         let (ledger, to) = (self.load.ledger(), backup.display().to_string());
         self.site.admin_with_kill(&["backup", "--to", &to], kill).await?;
@@ -161,23 +161,38 @@ impl Episode<'_> {
         Ok(format!("continuing on {name}"))
     }
 
-    /// The load pauses first, so the survivor has every acknowledged message and none may be missing.
-    pub async fn recover(&mut self, survivor: u64, stale: Option<u64>) -> anyhow::Result<String> {
-        self.site.supervised(self.load.set_producer(None)).await?;
+    /// Kills all nodes under load, empties all but `survivor` and `kept`, runs `recover` on the nodes `on`, and starts
+    /// the survivor and the emptied nodes, which it returns.
+    pub async fn recover_on(
+        &mut self,
+        survivor: u64,
+        kept: Option<u64>,
+        on: &[u64],
+    ) -> anyhow::Result<Vec<u64>> {
+        let mut others = self.site.nodes();
+        others.retain(|node| *node != survivor);
+        // With a bare majority left, every acknowledgement needs the survivor, so no message may be missing.
+        let (spare, needed) = others.split_at(others.len() / 2);
+        spare.iter().try_for_each(|node| self.site.kill(*node).map(drop))?;
         self.site.wait_healthy().await?;
-        let (_, term_before) = self.site.cluster.group_and_term(1).await?;
-        let mut emptied = self.site.nodes();
-        emptied.iter().try_for_each(|node| self.site.kill(*node).map(drop))?;
-        emptied.retain(|node| *node != survivor && Some(*node) != stale);
-        for node in &emptied {
+        needed.iter().chain([&survivor]).try_for_each(|node| self.site.kill(*node).map(drop))?;
+        others.retain(|node| Some(*node) != kept);
+        for node in &others {
             files::empty(&self.site.cluster.data_dir(Broker(*node)))?;
         }
-        let config = self.site.cluster.config_path(Broker(survivor)).display().to_string();
-        self.site.shell.run(&["recover", "--config", &config, "--yes"]).await?;
-        [survivor].iter().chain(&emptied).try_for_each(|node| self.site.start(Broker(*node)))?;
+        for node in on {
+            let config = self.site.cluster.config_path(Broker(*node)).display().to_string();
+            self.site.shell.run(&["recover", "--config", &config, "--yes"]).await?;
+        }
+        [survivor].iter().chain(&others).try_for_each(|node| self.site.start(Broker(*node)))?;
         self.site.until("the survivor", async |site| site.is_ready(Broker(survivor)).await).await?;
         (self.backup, self.copies) = (None, BTreeMap::new());
-        self.connect_load().await?;
+        Ok(others)
+    }
+
+    pub async fn recover(&mut self, survivor: u64, stale: Option<u64>) -> anyhow::Result<String> {
+        let (_, term_before) = self.site.cluster.group_and_term(1).await?;
+        let emptied = self.recover_on(survivor, stale, &[survivor]).await?;
         if let Some(stale) = stale {
             self.wait_acks(5).await?;
             self.site.expect_repair(stale);
@@ -189,6 +204,15 @@ impl Episode<'_> {
 
     async fn start_restored(&mut self, backup: &Path, layout: &Layout<'_>) -> anyhow::Result<Site> {
         let prepared = layout.prepare(self.settings, &self.settings.binary, self.dir)?;
+        self.restore_into(backup, prepared, layout).await
+    }
+
+    pub async fn restore_into(
+        &mut self,
+        backup: &Path,
+        prepared: Prepared,
+        layout: &Layout<'_>,
+    ) -> anyhow::Result<Site> {
         if self.application.is_some() {
             for member in prepared.members() {
                 for (section, key, value) in self.security_settings("enforcing") {
