@@ -50,10 +50,17 @@ impl SmallDisk {
     /// ... or all but so much.
     pub fn fill_but(&self, left_bytes: u64) {
         let ballast = File::create(self.ballast()).expect("a file");
-        let free = rustix::fs::statvfs(self.path()).expect("a disk");
-        let bytes = (free.f_bavail * free.f_frsize).saturating_sub(left_bytes);
-        if bytes > 0 {
-            rustix::fs::fallocate(&ballast, FallocateFlags::empty(), 0, bytes).expect("room");
+        for attempts_left in (0..100).rev() {
+            let free = rustix::fs::statvfs(self.path()).expect("a disk");
+            let bytes = (free.f_bavail * free.f_frsize).saturating_sub(left_bytes);
+            if bytes == 0 {
+                return;
+            }
+            match rustix::fs::fallocate(&ballast, FallocateFlags::empty(), 0, bytes) {
+                // A running broker has taken some of the space meanwhile.
+                Err(rustix::io::Errno::NOSPC) if attempts_left > 0 => ballast.set_len(0).expect("emptied"),
+                filled => return filled.expect("room"),
+            }
         }
     }
 
