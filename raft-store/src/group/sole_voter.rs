@@ -59,14 +59,20 @@ impl Seat {
 impl Joining {
     /// Returns why this replica, the only voter of its log, must not lead yet.
     pub(super) fn obstacle_to_leading_alone(&self, round: &Round, seat: Seat) -> Option<String> {
-        let last = self.store.last_id();
-        let is_ahead =
-            |of: &Answer| of.last.max(of.committed) > last || of.members_index > seat.members_index;
+        let (last, term) = (self.store.last_id(), lineage::term_of(&self.store));
+        // A longer log is no evidence: a learner may have entries that this replica sent and never synced. A peer
+        // that votes in a newer membership can be elected itself.
+        let is_ahead = |of: &Answer| {
+            of.committed > last
+                || of.last.is_some_and(|last| last.term > term)
+                || of.members_index > seat.members_index
+        };
         let ahead = round.answers.iter().find(|(_, answer)| !self.is_foreign(answer) && is_ahead(answer));
         if let Some((peer, _)) = ahead {
             return Some(format!(
                 "this replica is the only voter of its log, but node {} has a newer log, as after a disk is \
-                 restored from a snapshot; waiting for a leader. Start the other members",
+                 restored from a snapshot; waiting for a leader. Start the other members; if no leader is \
+                 elected, stop them and run `ledgermq recover` on the node with the newest log",
                 peer.node
             ));
         }
@@ -94,7 +100,7 @@ impl Joining {
         })
     }
 
-    /// Stops a sole voter that leads although a peer has a newer membership. Returns whether it did.
+    /// Stops a sole voter that leads although a peer has committed a newer membership. Returns whether it did.
     pub(super) async fn stop_if_outgrown(&self, round: &Round) -> bool {
         // The published metrics may lag behind a membership that this leader has already replicated.
         let logged = self.raft.with_raft_state(|state| *state.membership_state.effective().log_id()).await;
@@ -104,6 +110,7 @@ impl Joining {
             of.identity.is_some_and(|theirs| Some(theirs.id) == own_id)
                 && !self.is_foreign(of)
                 && of.members_index > Some(logged.index)
+                && of.committed.map(|id| id.index.get()) >= of.members_index
         };
         let newer = round.answers.iter().find(|(_, answer)| is_newer(answer));
         let Some((peer, _)) = newer.filter(|_| seat.is_sole_voter && seat.leads) else { return false };

@@ -110,7 +110,7 @@ impl GroupPort {
             committed: self.store.read_committed(),
             identity: self.history.identity.get(),
             last: self.store.last_id(),
-            members_index: Seat::of(&self.raft).members_index,
+            members_index: Seat::of(&self.raft).members_index.filter(|_| self.is_voter()),
             leader: vote.map(|vote| NodeId(vote.node_id)),
             lists_caller: self.admission.links.members().contains(&caller),
         }
