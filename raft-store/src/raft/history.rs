@@ -117,6 +117,10 @@ impl History {
 
     /// A sole voter asks nobody for a vote, so its own candidacy is checked here.
     pub(crate) fn may_lead_alone(&self) -> bool {
+        // The check would hide the injected bug from the simulation's oracle.
+        if defects::is_active(Defect::PredecessorForgotten) {
+            return true;
+        }
         let is_confirmed = self.known.lock().may_lead_alone;
         is_confirmed
             && self.takes_part()
