@@ -22,7 +22,9 @@ SEED_MAX = 2**32 - 1
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=".ci/test", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="a directory, program, module or test, as in --list")
-    parser.add_argument("--all", action="store_true", help="run the full tier, and install what it needs first")
+    tier = parser.add_mutually_exclusive_group()
+    tier.add_argument("--quick", action="store_true", help="omit the slowest programs of the gate")
+    tier.add_argument("--all", action="store_true", help="run the full tier, and install what it needs first")
     parser.add_argument("--failed", action="store_true", help="run only tests that failed or did not start last time")
     parser.add_argument("--list", action="store_true", help="print the selected tests instead of running them")
     parser.add_argument("--seed", type=int, help=f"for random tests (default: {GATE_SEED}; with --all a fresh one)")
@@ -45,6 +47,10 @@ def select(tests: list[Test], arguments: argparse.Namespace, history: History) -
         tests = [test for test in tests if tiers.in_gate(test)]
         if outside := tiers.unmatched(tests, names):
             sys.exit(f"only the full tier has {', '.join(outside)}; add --all")
+    if arguments.quick:
+        tests = [test for test in tests if tiers.is_quick(test)]
+        if slow := tiers.unmatched(tests, names):
+            sys.exit(f"--quick omits {', '.join(slow)}; run without it")
     if arguments.failed:
         failed = history.failed()
         tests = [test for test in tests if test.id in failed]

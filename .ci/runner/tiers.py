@@ -133,11 +133,21 @@ NOT_IN_GATE = [
     "broker/server/broker::full_disk",
     "broker/state/ledgermq_state::tests::full_disk::a_checkpoint_without_room_leaves_the_one_before_and_the_next_one_has_everything",
 ]
+# Tests of the gate that `--quick` omits, because they take most of its time.
+NOT_QUICK = [
+    "broker/server/broker",
+    "cli/access",
+    "doc",
+    "jepsen-tests/batches_and_broadcast",
+    "jepsen-tests/official_rust_sdk",
+    "jepsen-tests/sim/seeds",
+    "jepsen-tests/upgrade",
+]
 FULL_SEEDED = ["jepsen-tests/fuzz", "jepsen-tests/sim"]
 CONTAINERS = ["jepsen-tests/compose"]
 # Started first in their phase, so that none of them runs alone at its end.
 LONG = ["doc", "jepsen-tests/chaos_suite", "jepsen-tests/fuzz/coverage", "jepsen-tests/sim/seeds"]
-ALL_NAMES = GATE_SEEDED + GATE_REAL_TIME + NOT_IN_GATE + FULL_SEEDED + CONTAINERS + LONG
+ALL_NAMES = GATE_SEEDED + GATE_REAL_TIME + NOT_IN_GATE + NOT_QUICK + FULL_SEEDED + CONTAINERS + LONG
 
 
 def matches(test: Test, names: list[str]) -> bool:
@@ -150,6 +160,10 @@ def unmatched(tests: list[Test], names: list[str]) -> list[str]:
 
 def in_gate(test: Test) -> bool:
     return matches(test, GATE_SEEDED + GATE_REAL_TIME) and not matches(test, NOT_IN_GATE)
+
+
+def is_quick(test: Test) -> bool:
+    return in_gate(test) and not matches(test, NOT_QUICK)
 
 
 def is_seeded(test: Test) -> bool:
