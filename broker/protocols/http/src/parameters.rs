@@ -130,8 +130,13 @@ pub(crate) fn from_fields<T: DeserializeOwned>(fields: Fields) -> Result<T, Prob
     serde_path_to_error::deserialize(Value::Object(fields)).map_err(|error| invalid_field(&error))
 }
 
+/// Windows tools write a byte order mark at the start of a UTF-8 file.
+pub(crate) fn without_bom(json: &[u8]) -> &[u8] {
+    json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
+}
+
 pub(crate) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    let mut json = serde_json::Deserializer::from_slice(body);
+    let mut json = serde_json::Deserializer::from_slice(without_bom(body));
     let value = serde_path_to_error::deserialize(&mut json).map_err(|error| invalid_field(&error))?;
     json.end().map_err(|error| malformed(&error))?;
     Ok(value)

@@ -15,7 +15,7 @@ use ledgermq_edge::validate::Invalid;
 
 use crate::message::{Sender, check_text, properties_bytes, topic_name};
 use crate::operation::{Call, Json};
-use crate::parameters::{bounded_list, from_json, header_text, media_type, within};
+use crate::parameters::{bounded_list, from_json, header_text, media_type, within, without_bom};
 use crate::schema::{NoParameters, request, response};
 use crate::{NewMessage, Problem, Web, cloud_events, transactions};
 
@@ -260,7 +260,7 @@ pub(crate) fn read_batch(
             (NewMessage { message_id, properties, ..NewMessage::default() }, Some(event.data))
         };
         cloud_events::batched(body)?.into_iter().map(entry).collect()
-    } else if body.trim_ascii_start().starts_with(b"{") {
+    } else if without_bom(body).trim_ascii_start().starts_with(b"{") {
         from_json::<Batch>(body)?.messages.into_iter().map(|message| (message, None)).collect()
     } else {
         return Err(Problem::bad_request(

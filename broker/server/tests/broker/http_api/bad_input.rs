@@ -12,6 +12,18 @@ const BATCH: &str = "/v1/topics/orders/batch";
 const GROUP: &str = "/v1/topics/orders/groups/billing";
 
 #[test]
+fn a_byte_order_mark_is_ignored_before_json_and_kept_in_a_message() {
+    let cluster = start(1);
+    let http = Http::of(&cluster.nodes[0]);
+    http.create_topic("orders", "NORMAL");
+    let receive = || http.post(&format!("{GROUP}/receive"), "\u{feff}{\"wait_ms\": 20000}\r\n").ok();
+    http.post(BATCH, "\u{feff}{\"messages\": [{\"body\": \"a\"}]}\r\n").ok();
+    assert_eq!(receive()["messages"][0]["body"], "a");
+    http.post(SEND, "\u{feff}{}").ok();
+    assert_eq!(receive()["messages"][0]["body"], "\u{feff}{}");
+}
+
+#[test]
 fn a_wrong_request_is_rejected_with_its_field_and_limit() {
     let cluster = start(1);
     let http = Http::of(&cluster.nodes[0]);
