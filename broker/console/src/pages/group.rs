@@ -59,9 +59,7 @@ pub async fn show(page: &Page) -> Result<Reply> {
             (tile(t.consumers, format::count(stats.members), page.t("connected", "在线")))
             (tile(t.dead_letters, dead_letters_link(&stats), page.t("not redriven", "尚未重投")))
         }
-        @if is_of_rocketmq {
-            div.columns { (chart::lag(page, &history)) (chart::messages(page, &history, !topic.is_empty())) }
-        }
+        div.columns { (chart::lag(page, &history)) (chart::messages(page, &history, !topic.is_empty())) }
         (card(t.topics, "", topic_table(page, &name, &lag.topics)))
         @if !topic.is_empty() { (card(page.t("Queues", "队列"), "", queue_table(page, &lag.queues))) }
         @if is_of_rocketmq {

@@ -7,7 +7,7 @@ use ledgermq_common::topic_config::perm;
 use ledgermq_proto::admin::{Finding, Inspected};
 use ledgermq_state::{ConsumerGroupId, TopicId};
 
-use super::{ranking, stats};
+use super::{partition_history, ranking, stats};
 use crate::execution::HostedGroup;
 
 /// Of each code; those with the greatest counts.
@@ -36,6 +36,16 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
             .into_iter()
             .filter_map(|lag| growing_lag(hosted, ConsumerGroupId(lag.consumer_group), TopicId(lag.topic))),
     ));
+    if let Some([oldest, middle, newest]) = hosted.history.growth_samples() {
+        findings.extend(partition_history::growing(&oldest, &middle, &newest).into_iter().map(|lag| {
+            Finding {
+                consumer_group: lag.consumer_group,
+                topic: lag.topic,
+                count: lag.messages,
+                ..Problem::LagGrowing.finding()
+            }
+        }));
+    }
     findings.extend(greatest(state.topics_with_hidden_queues().into_iter().filter_map(|id| {
         let finding = counted(Problem::MessagesHidden, state.hidden_messages(id))?;
         Some(Finding { topic: state.topic_by_id(id)?.name, ..finding })

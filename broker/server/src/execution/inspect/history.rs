@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | topics and subscriptions that are counted in an interval | 65,536 | the others count only in the totals |
 //! | rates of a kept sample | 2,048 | the smallest are omitted |
-//! | lags of a sample | 8,192 | the smallest are omitted |
+//! | lags of a sample | 8,192, and 512 of partition groups | the smallest are omitted |
 //! | time spent on reading lags | 2 % | samples repeat the previous lags |
 
 use std::cmp::Reverse;
@@ -28,7 +28,8 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{selected_topic, stats};
+use super::{partition_history, selected_topic, stats};
+use crate::execution::partition_groups::lag as partition_lag;
 use crate::execution::{Ended, HostedGroup};
 
 const KEPT_MS: u64 = 15 * 60 * 1000;
@@ -42,6 +43,8 @@ const COPY_BYTES_MAX: usize = 1024 * 1024;
 const PRODUCERS: ConsumerGroupId = ConsumerGroupId(0);
 /// In place of a consumer group: the flow to fetches of record batches, which name none.
 const FETCHERS: ConsumerGroupId = ConsumerGroupId(u32::MAX);
+/// In place of a topic: no flow and no lag has this id.
+const NOT_HOSTED: TopicId = TopicId(u32::MAX);
 /// Lag is growing if it rose in two successive windows.
 const GROWTH_WINDOW_MS: u64 = 60_000;
 
@@ -146,16 +149,19 @@ impl History {
         copied
     }
 
-    /// The subscriptions whose lag rose in each of the last two minutes, with their latest lag.
-    pub(super) fn growing(&self) -> Vec<SubscriptionLag> {
+    /// The samples of two minutes ago, one minute ago, and now.
+    pub(super) fn growth_samples(&self) -> Option<[Arc<Sample>; 3]> {
         let newest_ms = self.newest_ms();
         let before = |windows: u64| {
             let at_ms = newest_ms.checked_sub(windows * GROWTH_WINDOW_MS)?;
             self.kept.lock().samples.range(..=at_ms).next_back().map(|(_, sample)| Arc::clone(sample))
         };
-        let (Some(newest), Some(middle), Some(oldest)) = (before(0), before(1), before(2)) else {
-            return Vec::new();
-        };
+        Some([before(2)?, before(1)?, before(0)?])
+    }
+
+    /// The subscriptions whose lag rose in each of the last two minutes, with their latest lag.
+    pub(super) fn growing(&self) -> Vec<SubscriptionLag> {
+        let Some([oldest, middle, newest]) = self.growth_samples() else { return Vec::new() };
         let in_sample = |sample: &Sample, lag: &SubscriptionLag| {
             let at = sample.lags.binary_search_by_key(&lag_key(lag), lag_key).ok();
             at.and_then(|at| sample.lags.get(at)).map_or(0, |lag| lag.messages)
@@ -226,7 +232,8 @@ impl HostedGroup {
     /// Ends the interval on the leader. Blocks while it reads the lags.
     pub fn take_sample(&self, at_ms: u64) {
         let history = &self.history;
-        let mut sample = Sample { at_ms, ..history.end_interval() };
+        let partition_lags = partition_lag::for_history(self);
+        let mut sample = Sample { at_ms, partition_lags, ..history.end_interval() };
         let (previous, scanned) = {
             let kept = history.kept.lock();
             (Arc::clone(&kept.current), kept.scanned)
@@ -261,17 +268,29 @@ fn read_lags(hosted: &HostedGroup, sample: &mut Sample) {
 }
 
 pub fn read(hosted: &HostedGroup, request: &ReadHistory) -> Result<wire::Inspected, Ended> {
-    let topic = selected_topic(hosted, &request.topic)?;
+    let has_partition_groups = match (request.consumer_group.as_str(), request.topic.as_str()) {
+        ("", "") => true,
+        ("", topic) => !hosted.state.partition_groups_of(topic).is_empty(),
+        (group, "") => hosted.state.partition_group(group).is_some(),
+        (group, topic) => hosted.state.partition_groups_of(topic).iter().any(|name| name == group),
+    };
+    let topic = match selected_topic(hosted, &request.topic) {
+        // The home group has the offsets of topics that it does not host.
+        Err(_) if has_partition_groups => Some(NOT_HOSTED),
+        topic => topic?,
+    };
     // An unknown consumer group has the id that no lag and no outgoing flow has.
     let id_of = |name: &str| hosted.state.consumer_group(name).map_or(PRODUCERS, |group| group.id);
     let group = Some(request.consumer_group.as_str()).filter(|name| !name.is_empty()).map(id_of);
     let samples = hosted.history.since(hosted.now().get().saturating_sub(KEPT_MS));
-    // The samples do not have the lag of partition groups.
-    let is_omitted = hosted.state.partition_group(&request.consumer_group).is_some();
-    let points = samples.iter().map(|sample| point(sample, topic, group));
-    let points =
-        points.map(|point| wire::HistoryPoint { partial: point.partial || is_omitted, ..point }).collect();
-    Ok(wire::Inspected { points, ..wire::Inspected::default() })
+    let points = samples.iter().map(|sample| {
+        let mut point = point(sample, topic, group);
+        if let Some(lags) = sample.partition_lags.as_ref().filter(|_| has_partition_groups) {
+            partition_history::add_to(&mut point, lags, request);
+        }
+        point
+    });
+    Ok(wire::Inspected { points: points.collect(), ..wire::Inspected::default() })
 }
 
 fn point(sample: &Sample, topic: Option<TopicId>, group: Option<ConsumerGroupId>) -> wire::HistoryPoint {

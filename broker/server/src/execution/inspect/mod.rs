@@ -4,13 +4,14 @@
 //! |---|---|
 //! | [`ranking`] | the names of the topics or consumer groups that match a search, with a value to sort by |
 //! | [`stats`] | the sizes, rates and lag of the names on one page |
-//! | [`history`] | the samples of the last 15 minutes |
+//! | [`history`] | the samples of the last 15 minutes; [`partition_history`] reads their partition groups |
 //! | [`messages`] | pending timers, and the newest messages of a topic |
 //! | [`health`] | problems with transactions, topics and consumer groups |
 
 mod health;
 mod history;
 mod messages;
+mod partition_history;
 mod ranking;
 mod stats;
 

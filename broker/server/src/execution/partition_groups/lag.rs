@@ -1,6 +1,7 @@
 //! The lag of partition groups. The home group has the offsets and the other broker groups the queues, so the offsets
 //! travel to each leader as part of a subscription, and that leader counts the messages after them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use ledgermq_edge::group_call::{GroupRequest, GroupResponse};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
+use ledgermq_proto::admin::inspected::{PartitionLag, PartitionLags};
 use ledgermq_proto::admin::inspection::{CommittedQueues, Kind, ReadStats, Subscription};
 use ledgermq_state::{Isolation, QueueLag, SpanContent, TopicId, TopicOffsets};
 use tokio::time::Instant;
@@ -23,6 +25,8 @@ use crate::execution::hosted_group::{Consumption, HostedGroup};
 /// The subscriptions whose lag is sampled for metrics and rankings, and their offsets in all.
 const SAMPLED_MAX: usize = 10_000;
 const OFFSETS_MAX: usize = 500_000;
+/// The subscriptions in one sample of the history, which stores their names.
+const IN_HISTORY_MAX: usize = 512;
 /// A greater lag is reported without reading the index.
 const TRAILING_MARKERS_MAX: u64 = 16;
 const SAMPLE_WITHIN: Duration = Duration::from_secs(4);
@@ -37,6 +41,45 @@ pub(super) struct Sampled {
     progress: BTreeMap<Key, (u64, f64)>,
     /// Of the broker groups that responded.
     lags: Vec<Consumption>,
+    is_complete: bool,
+}
+
+impl Sampled {
+    fn for_history(&self) -> PartitionLags {
+        let mut sums: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+        for part in &self.lags {
+            *sums.entry((&part.consumer_group, &part.topic)).or_default() += part.ready;
+        }
+        let active = self.progress.iter().filter_map(|((group, topic), &(committed, rate))| {
+            let messages = *sums.get(&(group.as_str(), topic.as_str()))?;
+            (messages > 0 || rate > 0.0).then(|| PartitionLag {
+                consumer_group: group.clone(),
+                topic: topic.clone(),
+                messages,
+                committed,
+                committed_per_second: rate as f32,
+            })
+        });
+        let mut subscriptions: Vec<PartitionLag> = active.collect();
+        let truncated = subscriptions.len() > IN_HISTORY_MAX;
+        if truncated {
+            subscriptions.select_nth_unstable_by_key(IN_HISTORY_MAX, |lag| Reverse(lag.messages));
+            subscriptions.truncate(IN_HISTORY_MAX);
+            subscriptions.sort_unstable_by(|a, b| key_of(a).cmp(&key_of(b)));
+        }
+        subscriptions.shrink_to_fit();
+        PartitionLags { total: sums.values().sum(), subscriptions, truncated, complete: self.is_complete }
+    }
+}
+
+/// The order of [`PartitionLags::subscriptions`].
+pub fn key_of(lag: &PartitionLag) -> (&str, &str) {
+    (&lag.consumer_group, &lag.topic)
+}
+
+/// The last sample, summed over the broker groups. It is incomplete until a new leader has taken one.
+pub fn for_history(hosted: &HostedGroup) -> Option<PartitionLags> {
+    hosted.state.has_partition_groups().then(|| hosted.partition_groups.lags.lock().for_history())
 }
 
 impl HostedGroup {
@@ -120,9 +163,11 @@ pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
     let Some(cluster) = edge.topology().cluster() else { return };
     let groups =
         hosted.state.partition_groups_after("", SAMPLED_MAX).into_iter().map(|(header, _)| header.name);
-    let (subscriptions, _) = subscriptions(&hosted, &Vec::from_iter(groups), &[], SAMPLED_MAX);
+    let groups = Vec::from_iter(groups);
+    let (subscriptions, has_more) = subscriptions(&hosted, &groups, &[], SAMPLED_MAX);
+    let mut is_complete = !has_more && groups.len() < SAMPLED_MAX;
     if subscriptions.is_empty() {
-        *hosted.partition_groups.lags.lock() = Sampled::default();
+        *hosted.partition_groups.lags.lock() = Sampled { is_complete, ..Sampled::default() };
         return;
     }
     let at = Instant::now();
@@ -139,6 +184,7 @@ pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
             result: Some(Answered::Inspected(part)),
         })) = response
         else {
+            is_complete = false;
             continue;
         };
         lags.extend(part.lags.into_iter().map(|of| Consumption {
@@ -150,7 +196,7 @@ pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
             expired_unread: 0,
         }));
     }
-    *hosted.partition_groups.lags.lock() = Sampled { at: Some(at), progress, lags };
+    *hosted.partition_groups.lags.lock() = Sampled { at: Some(at), progress, lags, is_complete };
 }
 
 fn progress(last: &Sampled, subscriptions: &[Subscription], now: Instant) -> BTreeMap<Key, (u64, f64)> {

@@ -309,6 +309,13 @@ fn lag_backlog_console_metrics_why_reset_and_delete_cover_a_kafka_group_in_all_b
     eventually("the lag metric", || {
         (metric(node, "rocketmq_consumer_lag_messages", GROUP) == 3).then_some(())
     });
+    for query in [String::new(), "topic=orders".to_owned(), format!("consumer_group={GROUP}")] {
+        eventually("the lag in the history", || {
+            let history = get(&format!("/v1/history?{query}"));
+            let newest = history["points"].as_array()?.last()?;
+            (number(&newest["lag"]) == 3 && newest["partial"] != true).then_some(())
+        });
+    }
 
     let newest = get("/v1/topics/orders/newest");
     let states = newest["messages"].as_array().expect("messages").iter().map(|message| {
