@@ -1,6 +1,7 @@
 //! Sizes, durations, times and rates for people. No value contains a space, so that the columns of a table stay
 //! separable in a pipe. JSON output has the exact numbers.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -12,6 +13,11 @@ const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']
 /// `512B`, `1.5GiB`.
 pub fn bytes(bytes: u64) -> String {
     ByteSize(bytes).to_string().replace(' ', "")
+}
+
+/// For a column that a release has printed as a number: scripts that read it from a pipe still get that number.
+pub fn bytes_unless_piped(count: u64) -> String {
+    if std::io::stdout().is_terminal() { bytes(count) } else { count.to_string() }
 }
 
 /// `250ms`, `42s`, `3m5s`, `2h10m`, `3d4h`: at most two units, rounded down.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use indicatif::HumanBytes;
 use ledgermq_backup::{GroupBackup, GroupRun, Run};
 use ledgermq_client::Admin;
 use ledgermq_common::clock::UnixMillis;
@@ -15,8 +16,8 @@ use ledgermq_proto::admin::ClusterStatusRequest;
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_blocking};
 
+use crate::output;
 use crate::table::table;
-use crate::{human, output};
 
 /// Streams that break, one after the other, before it gives up.
 const ATTEMPTS_MAX: usize = 5;
@@ -40,7 +41,7 @@ pub async fn run(admin: &Admin, to: &Path) -> anyhow::Result<(String, Value)> {
     let new_bytes = groups.iter().map(GroupBackup::bytes).sum::<u64>() - bytes_before;
     let (text, groups) = contents(&groups);
     let text =
-        format!("{text}\n\nwrote and verified {} of new data in {}", human::bytes(new_bytes), to.display());
+        format!("{text}\n\nwrote and verified {} of new data in {}", HumanBytes(new_bytes), to.display());
     Ok((text, json!({ "cluster": status.cluster, "new_bytes": new_bytes, "groups": groups })))
 }
 
@@ -53,7 +54,7 @@ pub fn contents(groups: &[GroupBackup]) -> (String, Value) {
         table.add_row([
             group.name().to_owned(),
             group.id().to_string(),
-            human::bytes(group.bytes()),
+            HumanBytes(group.bytes()).to_string(),
             latest.index.to_string(),
             if earliest_ms == 0 { "start of log".to_owned() } else { date_of(UnixMillis(earliest_ms)) },
             date_of(UnixMillis(latest.taken_ms)),

@@ -162,7 +162,7 @@ fn status_as_text(status: &wire::ClusterStatusResponse) -> String {
                 replica.committed_index.to_string(),
                 replica.applied_index.to_string(),
                 replica.lag_entries.to_string(),
-                disk.map_or_else(|| "-".to_owned(), |disk| human::bytes(disk.log_room_bytes)),
+                disk.map_or_else(|| "-".to_owned(), |disk| human::bytes_unless_piped(disk.log_room_bytes)),
             ]);
         }
     }

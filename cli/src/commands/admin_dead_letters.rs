@@ -101,7 +101,7 @@ async fn list(
             letter.topic.clone(),
             letter.reason.clone(),
             letter.attempts.to_string(),
-            crate::human::bytes(letter.body_bytes.into()),
+            crate::human::bytes_unless_piped(letter.body_bytes.into()),
             if letter.redriven { "yes" } else { "no" }.to_owned(),
         ]);
     }

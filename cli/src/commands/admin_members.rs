@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
 use ledgermq_client::Admin;
 use ledgermq_proto::admin::change_members_request::Change;
 use ledgermq_proto::admin::members_plan::Stage;
 use ledgermq_proto::admin::{ChangeMembersRequest, ClusterStatusRequest, MembersPlan};
 use serde_json::{Value, json};
 
+use crate::output;
 use crate::table::table;
-use crate::{human, output};
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
 const TELL_EVERY: Duration = Duration::from_secs(5);
@@ -242,7 +243,7 @@ fn as_text(steps: &[Step]) -> String {
         table.add_row([
             step.request.group.clone(),
             step.what(),
-            if step.adds() { human::bytes(step.plan.log_bytes) } else { "-".to_owned() },
+            if step.adds() { HumanBytes(step.plan.log_bytes).to_string() } else { "-".to_owned() },
             listed(&step.plan.voters),
             listed(&step.plan.voters_after),
             listed(&step.plan.silent),

@@ -133,7 +133,7 @@ fn as_table(messages: &[wire::QueriedMessage]) -> String {
             message.stored_ms.map_or_else(String::new, |ms| date_of(UnixMillis(ms))),
             message.tag.clone().unwrap_or_default(),
             message.keys.join(" "),
-            human::bytes(message.body_bytes.into()),
+            human::bytes_unless_piped(message.body_bytes.into()),
         ]);
     }
     table.to_string()

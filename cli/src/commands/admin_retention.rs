@@ -2,6 +2,7 @@
 //! log is kept for.
 
 use ledgermq_client::Admin;
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times;
 use ledgermq_proto::admin as wire;
 use serde_json::{Value, json};
@@ -49,13 +50,13 @@ pub async fn show(admin: &Admin, topic: Option<String>) -> anyhow::Result<(Strin
     for part in &answer.parts {
         log.add_row([
             part.group.clone(),
-            human::bytes(part.log_end.saturating_sub(part.log_start)),
+            human::bytes_unless_piped(part.log_end.saturating_sub(part.log_start)),
             oldest(part),
             part.released_below.to_string(),
             part.held_by.clone(),
             part.purged_index.to_string(),
             part.expired_messages.to_string(),
-            format!("{} ({})", part.carried_records, human::bytes(part.carried_bytes)),
+            format!("{} ({} bytes)", part.carried_records, part.carried_bytes),
         ]);
     }
     let mut text = log.to_string();
@@ -76,7 +77,7 @@ pub async fn show(admin: &Admin, topic: Option<String>) -> anyhow::Result<(Strin
 fn oldest(part: &wire::RetentionPart) -> String {
     match part.oldest_ms {
         0 => String::new(),
-        ms => human::time(ms),
+        ms => times::date_of(UnixMillis(ms)),
     }
 }
 
