@@ -211,8 +211,8 @@ pub struct ReceivedMessage {
     pub priority: Option<i32>,
     /// The lite topic.
     pub lite_topic: Option<String>,
-    /// The broker group that the receive asked first. If the topic is in several broker groups, another one may store
-    /// the message.
+    /// The broker group that stores the message. If the node runs release 73eac03 or older, or the connection broke
+    /// during the response, this is the broker group that the receive asked first.
     pub broker: String,
     /// The queue in the broker group that stores the message.
     pub queue_id: i32,

@@ -152,12 +152,12 @@ impl Call {
         answer.ok_or_else(|| Status::internal("the call ended without a response"))
     }
 
-    /// Reads the answers to their end.
-    pub async fn each<M: Message + Default>(self, mut take: impl FnMut(M)) -> Result<(), Status> {
+    /// Reads the answers to their end, and returns the trailers.
+    pub async fn each<M: Message + Default>(self, mut take: impl FnMut(M)) -> Result<HeaderMap, Status> {
         let mut body = {
             let response = self.response().await?;
             if let Some(outcome) = outcome(response.headers()) {
-                return outcome;
+                return outcome.map(|()| HeaderMap::new());
             }
             if !response.status().is_success() {
                 return Err(not_grpc(response.status()));
@@ -169,7 +169,9 @@ impl Call {
             match frame?.into_data() {
                 Ok(piece) => deframer.push(piece),
                 Err(last) => match last.trailers_ref().and_then(outcome) {
-                    Some(outcome) if outcome.is_err() || deframer.is_empty() => return outcome,
+                    Some(outcome) if outcome.is_err() || deframer.is_empty() => {
+                        return outcome.map(|()| last.into_trailers().unwrap_or_default());
+                    }
                     _ => break,
                 },
             }

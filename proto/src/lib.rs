@@ -34,6 +34,9 @@ pub mod peer;
 /// result. Its value is ignored.
 pub const REPORT_OUTAGES_HEADER: &str = "x-ledgermq-report-outages";
 
+/// Trailer of a receive: the broker group that stores the messages, if it is not the one that the request named.
+pub const BROKER_GROUP_TRAILER: &str = "x-ledgermq-broker-group";
+
 // The nesting repeats the package names because generated code refers to other packages by relative `super::` paths.
 mod apache {
     pub mod rocketmq {

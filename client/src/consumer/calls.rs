@@ -291,9 +291,12 @@ async fn read_batch(sent: Call, broker: &str) -> Result<Verdict<Batch>, tonic::S
         Some(Content::Message(message)) => batch.push(message, broker),
         Some(Content::DeliveryTimestamp(_)) | None => {}
     });
-    match read.await {
+    let trailers = match read.await {
         Err(_) if !batch.messages.is_empty() => return Ok(Verdict::Done(batch)),
         read => read?,
+    };
+    if let Some(Ok(storing)) = trailers.get(ledgermq_proto::BROKER_GROUP_TRAILER).map(|name| name.to_str()) {
+        batch.messages.iter_mut().for_each(|message| storing.clone_into(&mut message.broker));
     }
     match status {
         Some(status) if status.code == wire::Code::MessageNotFound as i32 => Ok(Verdict::Done(batch)),

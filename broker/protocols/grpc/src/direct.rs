@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use http::HeaderMap;
 use ledgermq_edge::arrival::Arrival;
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::Refused;
@@ -86,8 +87,8 @@ impl Call {
             });
             body.unless_reset(poll).await
         };
-        if let Some((items, arrival, charge)) = received {
-            deliver(body, items, arrival, charge).await;
+        if let Some((items, trailers, arrival, charge)) = received {
+            deliver(body, items, trailers, arrival, charge).await;
         }
     }
 
@@ -101,7 +102,7 @@ impl Call {
             body.unless_reset(poll).await
         };
         if let Some((items, charge)) = pulled {
-            deliver(body, items, Arrival::default(), charge).await;
+            deliver(body, items, HeaderMap::new(), Arrival::default(), charge).await;
         }
     }
 
@@ -122,7 +123,13 @@ impl Call {
 }
 
 /// The charge lasts until HTTP/2 has written every piece.
-async fn deliver<M: Message>(mut body: ReplyBody, items: Vec<M>, arrival: Arrival, charge: Charge) {
+async fn deliver<M: Message>(
+    mut body: ReplyBody,
+    items: Vec<M>,
+    trailers: HeaderMap,
+    arrival: Arrival,
+    charge: Charge,
+) {
     arrival.begin();
     let (mut items, charge) = (items.into_iter(), Arc::new(charge));
     while items.len() > 0 {
@@ -138,5 +145,5 @@ async fn deliver<M: Message>(mut body: ReplyBody, items: Vec<M>, arrival: Arriva
         }
     }
     arrival.confirm();
-    body.end();
+    body.end_with(trailers);
 }

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderValue};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
 use ledgermq_edge::arrival::Arrival;
@@ -21,6 +22,7 @@ use ledgermq_edge::protobuf::{no_new_message, ok, timestamp, write_shown};
 use ledgermq_edge::receive::Reader;
 use ledgermq_edge::response_budget::Charge;
 use ledgermq_edge::validate::attempt_id;
+use ledgermq_proto::BROKER_GROUP_TRAILER;
 use ledgermq_proto::rocketmq::receive_message_response::Content;
 use ledgermq_proto::rocketmq::{ReceiveMessageRequest, ReceiveMessageResponse, Status};
 use tokio::time::Instant;
@@ -38,26 +40,26 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const REFUSAL_PACE: Duration = Duration::from_secs(1);
 
 impl Front {
-    /// The items of the answer, and who wants to know that they were taken. Dropping the future
+    /// The items of the answer, its trailers, and who wants to know that they were taken. Dropping the future
     /// withdraws the poll. Who may not receive is told like others that are refused.
     pub(crate) async fn receive_message(
         &self,
         context: &CallContext,
         request: Result<ReceiveMessageRequest, Refused>,
         reader: Reader<'_>,
-    ) -> (Vec<ReceiveMessageResponse>, Arrival, Charge) {
+    ) -> (Vec<ReceiveMessageResponse>, HeaderMap, Arrival, Charge) {
         let began = Instant::now();
         let received = match request {
             Ok(request) => self.receive(context, &request, began, reader).await,
             Err(refused) => Err(refused),
         };
         match received {
-            Ok((Received { messages, delivery_timestamp, arrival, .. }, charge)) => {
+            Ok((Received { messages, delivery_timestamp, arrival, .. }, trailers, charge)) => {
                 let hides_emptiness = || {
                     context.language.loses_count_of_empty_polls() && self.consumer_settings(context).is_push
                 };
                 let status = if messages.is_empty() && !hides_emptiness() { no_new_message() } else { ok() };
-                (items(status, messages, delivery_timestamp), arrival, charge)
+                (items(status, messages, delivery_timestamp), trailers, arrival, charge)
             }
             Err(refused) => {
                 if context.language.repeats_refused_receives_at_once() {
@@ -65,7 +67,12 @@ impl Front {
                     self.edge.wait_out(latest.min(began + REFUSAL_PACE)).await;
                 }
                 let status = refused_status(refused, context.language);
-                (items(status, Vec::new(), self.edge.now()), Arrival::default(), Charge::default())
+                (
+                    items(status, Vec::new(), self.edge.now()),
+                    HeaderMap::new(),
+                    Arrival::default(),
+                    Charge::default(),
+                )
             }
         }
     }
@@ -76,7 +83,7 @@ impl Front {
         request: &ReceiveMessageRequest,
         began: Instant,
         reader: Reader<'_>,
-    ) -> Result<(Received, Charge), Refused> {
+    ) -> Result<(Received, HeaderMap, Charge), Refused> {
         let queue = request.message_queue.as_ref();
         let topic = validate::topic(queue.and_then(|queue| queue.topic.as_ref()))?;
         let consumer_group = validate::consumer_group(request.group.as_ref())?;
@@ -96,7 +103,20 @@ impl Front {
             options: Default::default(),
         };
         let broker = queue.and_then(|queue| queue.broker.as_ref()).map_or("", |broker| &broker.name);
-        self.edge.receive(context, broker, receive, reader).await
+        let (received, charge) = self.edge.receive(context, broker, receive, reader).await?;
+        let mut trailers = HeaderMap::new();
+        if let Some(group) = self.other_broker_group(&received, broker) {
+            trailers.insert(BROKER_GROUP_TRAILER, group);
+        }
+        Ok((received, trailers, charge))
+    }
+
+    /// The name of the broker group that responded, unless it is `requested`.
+    fn other_broker_group(&self, received: &Received, requested: &str) -> Option<HeaderValue> {
+        let id = received.messages.first()?.lease.as_ref()?.handle.group;
+        let cluster = self.edge.topology().cluster()?;
+        let name = Some(cluster.group_by_id(id)?.name.as_str()).filter(|name| *name != requested)?;
+        HeaderValue::from_str(name).ok()
     }
 
     /// The poll's end: what the request asks for, else what the client's settings said, else what its

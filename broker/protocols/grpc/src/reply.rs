@@ -106,8 +106,12 @@ impl ReplyBody {
     }
 
     /// Ends the response with the status OK.
-    pub fn end(mut self) {
-        let mut trailers = HeaderMap::with_capacity(1);
+    pub fn end(self) {
+        self.end_with(HeaderMap::with_capacity(1));
+    }
+
+    /// Ends the response with the status OK and further trailers.
+    pub fn end_with(mut self, mut trailers: HeaderMap) {
         trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
         let _ = self.0.send_trailers(trailers);
     }
