@@ -133,6 +133,9 @@ impl AttemptHash {
 }
 
 impl ClientHash {
+    /// The holder of a detached lease.
+    pub const NONE: Self = Self(0);
+
     pub fn of(client_id: &str) -> Self {
         Self(xxh3_64(client_id.as_bytes()))
     }

@@ -67,7 +67,7 @@ impl Delivery {
     /// Reports a failed attempt, and has the message redelivered after `delay` (at most 12 h).
     ///
     /// After the last attempt that the consumer group allows, the message goes to the dead-letter queue instead. The
-    /// broker ends the delay early if this consumer closes or disconnects.
+    /// delay also holds after this consumer has closed, if the cluster is at feature level 3 or above.
     pub fn nack(self, delay: Duration) -> Confirmation {
         self.settle(Operation::Change(Change::Nack(delay.max(DELAY_MIN))))
     }

@@ -118,6 +118,9 @@ pub const SAMPLE_COPIES: FeatureLevel = FeatureLevel::new(3);
 /// The leader can reject a dead-letter request whose delivery has ended.
 pub const STALE_DEAD_LETTER_HANDLES: FeatureLevel = FeatureLevel::new(3);
 
+/// A lease end that a consumer has set outlasts that consumer (`broker/state/src/applied/leases.rs`).
+pub const DETACHED_LEASES: FeatureLevel = FeatureLevel::new(3);
+
 /// Ordered: a group at one level knows everything of the levels below.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct FeatureLevel(u32);

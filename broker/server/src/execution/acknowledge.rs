@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use ledgermq_common::{ConsumerGroupName, ReceiptHandle, TopicName};
+use ledgermq_common::{ConsumerGroupName, ReceiptHandle, TopicName, features};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::consumption::FindDelivery;
 use ledgermq_edge::group_call::{Ack, ChangeInvisible, Code, GroupResponse, Refused};
@@ -81,8 +81,13 @@ pub async fn change_invisible(
         epoch: DeliveryEpoch(handle.delivery_epoch),
         invisible_ms,
     };
-    let command =
-        if change.suspend { Command::SuspendDelivery(command) } else { Command::ChangeInvisible(command) };
+    let command = if change.suspend {
+        Command::SuspendDelivery(command)
+    } else if hosted.state.feature_level() >= features::DETACHED_LEASES {
+        Command::DetachLease(command)
+    } else {
+        Command::ChangeInvisible(command)
+    };
     let outcome = match shared_entries::propose(hosted, &command).await? {
         Answer::Changed(outcome) => outcome,
         Answer::Refused(refusal) => return Err(refused(refusal, &subject.topic.name).into()),

@@ -15,6 +15,7 @@ use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_raft_store::AppliedEntry;
 
+use super::leases::LeaseChange;
 use super::producers::coordinator::coordinated;
 use super::window::{MessageIdWindow, WindowEntry, WindowKey};
 use super::{Applied, ConsumerGroup, QUEUES_PER_RECORD, QueueRange, Topic};
@@ -99,7 +100,10 @@ impl Applied {
             Command::LeaseMessages(command) => self.lease(&command).map(Answer::Leased),
             Command::AckMessages(command) => Ok(Answer::Acked(self.ack(&command, effects))),
             Command::ChangeInvisible(command) => {
-                Ok(Answer::Changed(self.change_invisible(&command, false, effects)))
+                Ok(Answer::Changed(self.change_invisible(&command, LeaseChange::Move, effects)))
+            }
+            Command::DetachLease(command) => {
+                Ok(Answer::Changed(self.change_invisible(&command, LeaseChange::Detach, effects)))
             }
             Command::DeliverySteps(command) => {
                 let steps = command.steps.into_iter();
@@ -151,7 +155,7 @@ impl Applied {
             Command::ExpireLite(command) => Ok(self.expire_lite(&command)),
             Command::SetLiteTopic(command) => self.set_lite_topic(command),
             Command::SuspendDelivery(command) => {
-                Ok(Answer::Changed(self.change_invisible(&command, true, effects)))
+                Ok(Answer::Changed(self.change_invisible(&command, LeaseChange::Suspend, effects)))
             }
             Command::PrepareGeneration(command) => self.prepare_generation(command),
             Command::CloseGeneration(command) => self.close_generation(command),

@@ -19,11 +19,21 @@ use crate::command::{
     AckMessages, ChangeInvisible, ExtendLeases, LeaseExtension, LeaseMessages, LeasePart, ReleaseClient,
 };
 use crate::defects::{self, Defect};
-use crate::names::{AttemptHash, ConsumerGroupId, DeliveryEpoch, OrderKey, TopicId};
+use crate::names::{AttemptHash, ClientHash, ConsumerGroupId, DeliveryEpoch, OrderKey, TopicId};
 use crate::records::RecordKey;
 
 /// How soon a message of a client that ended is visible again: RocketMQ's figure.
 pub const RELEASED_CLIENT_INVISIBLE_MS: u64 = 1_000;
+
+/// What happens to a lease besides its new end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaseChange {
+    Move,
+    /// The next delivery does not count as another attempt.
+    Suspend,
+    /// The lease no longer ends with its client. The receipt handle stays valid.
+    Detach,
+}
 
 impl Applied {
     pub(super) fn lease(&mut self, command: &LeaseMessages) -> Result<Vec<Granted>, Refusal> {
@@ -91,7 +101,7 @@ impl Applied {
     pub(super) fn change_invisible(
         &mut self,
         command: &ChangeInvisible,
-        suspend: bool,
+        change: LeaseChange,
         effects: &mut Effects,
     ) -> ChangeOutcome {
         let now = self.scalars.now;
@@ -102,7 +112,8 @@ impl Applied {
                     until: now.saturating_add_ms(command.invisible_ms),
                     renewal: lease.renewal.saturating_add(1),
                     auto_renew: false,
-                    suspended: suspend,
+                    suspended: change == LeaseChange::Suspend,
+                    client: if change == LeaseChange::Detach { ClientHash::NONE } else { lease.client },
                     ..lease
                 };
                 if !defects::is_active(Defect::ChangeIgnored) {

@@ -14,6 +14,7 @@
 //!
 //! `AckMessages`: consumer group u32, topic u32, list of (queue u32, offset u64, epoch u64).
 //! `ChangeInvisible`: consumer group u32, topic u32, queue u32, offset u64, epoch u64, invisible ms u64.
+//! `DetachLease`: as `ChangeInvisible`; a later `ReleaseClient` does not shorten the lease.
 //! `ExtendLeases`: list of (consumer group u32, topic u32, queue u32, offset u64, epoch u64,
 //! invisible ms u64, keep renewing u8).
 //! `ReleaseClient`: consumer group u32, client u64.

@@ -30,6 +30,7 @@ fn step_kind(number: u8) -> Option<Kind> {
                 | Kind::LeaseInOrder
                 | Kind::AckMessages
                 | Kind::ChangeInvisible
+                | Kind::DetachLease
                 | Kind::SuspendDelivery
                 | Kind::PublishFromDevice
         )

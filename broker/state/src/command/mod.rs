@@ -220,6 +220,7 @@ commands! {
     10 ChangeInvisible(ChangeInvisible) since BASE,
     11 ExtendLeases(ExtendLeases) since BASE,
     12 ReleaseClient(ReleaseClient) since BASE,
+    13 DetachLease(ChangeInvisible) since DETACHED_LEASES,
     220 DeliverySteps(DeliverySteps) since SHARED_DELIVERY_ENTRIES,
     20 AppendHalves(AppendHalves) since BASE,
     21 EndTransaction(EndTransaction) since BASE,

@@ -184,6 +184,24 @@ fn messages_of_a_client_that_ended_come_again_after_a_second() {
 }
 
 #[test]
+fn a_detached_lease_keeps_its_end_and_its_handle_when_its_client_ends() {
+    let mut consumer = consumer(3);
+    let (consumer_group, topic) = (consumer.group, consumer.topic);
+    let held = consumer.receive(3);
+    for &Granted { queue, offset, epoch, .. } in &held[..2] {
+        let change = ChangeInvisible { consumer_group, topic, queue, offset, epoch, invisible_ms: 5_000 };
+        consumer.replica.propose(&Command::DetachLease(change));
+    }
+    let release = Command::ReleaseClient(ReleaseClient { consumer_group, client: ClientHash::of("client") });
+    assert_eq!(consumer.replica.propose(&release), Answer::Released(1));
+    assert_eq!(consumer.ack(held[1]), DeliveryOutcome::Done);
+    consumer.replica.pass_ms(4_999);
+    assert_eq!(offsets(&consumer.receive(3)), [(0, 2)]);
+    consumer.replica.pass_ms(1);
+    assert_eq!(offsets(&consumer.receive(3)), [(0, 0)]);
+}
+
+#[test]
 fn only_leases_to_be_renewed_are_named_and_only_near_their_end() {
     let mut consumer = consumer(2);
     let request = consumer.replica.request(consumer.group, consumer.topic, 1);

@@ -148,7 +148,12 @@ impl Leader {
             }
             Step::Change(which, invisible_ms) => {
                 let Some(change) = self.change(*which, *invisible_ms) else { return };
-                self.propose_command(&Command::ChangeInvisible(change));
+                let detaches = invisible_ms % 2 == 1;
+                self.propose_command(&if detaches {
+                    Command::DetachLease(change)
+                } else {
+                    Command::ChangeInvisible(change)
+                });
             }
             Step::Extend(which, invisible_ms) => {
                 let Some((consumer_group, topic, lease)) = self.pick(*which) else { return };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ledgermq_client::{
     Client, ConsumerBuilder, ConsumerOptions, Delivery, ErrorKind, GroupSettings, Message, MessageStream,
+    NewTopic,
 };
 use ledgermq_testing::{Cluster, TopicType};
 use parking_lot::Mutex;
@@ -141,6 +142,22 @@ async fn each_settlement_has_its_effect_on_the_delivery_attempts() {
 
     let mut dead_letters = client.consumer("audit").subscribe("%DLQ%billing").stream().await.unwrap();
     assert_eq!(number(&next(&mut dead_letters).await), 2);
+}
+
+#[tokio::test]
+async fn the_delay_of_a_nack_outlasts_its_consumer() {
+    let cluster = cluster_with(&["orders"]).await;
+    let client = cluster.client();
+    send(client, "orders", [0]).await;
+    let mut closed = billing(client).stream().await.unwrap();
+    next(&mut closed).await.nack(LONG_LEASE).await.unwrap();
+    within("close", closed.close()).await.unwrap();
+
+    // This delay ends well after the broker has released the leases of the closed consumer.
+    send(client, "orders", [1]).await;
+    let mut stream = billing(client).stream().await.unwrap();
+    next(&mut stream).await.nack(Duration::from_secs(3)).await.unwrap();
+    assert_eq!(consume(&mut stream, 1).await, [(1, 2)], "a message was delivered before its delay ended");
 }
 
 #[tokio::test]
@@ -340,4 +357,27 @@ async fn a_simple_consumer_is_not_stalled_by_an_idle_subscription_and_strands_no
     send(client, "idle", [200]).await;
     let mut stream = client.consumer("billing").subscribe("idle").stream().await.unwrap();
     assert_eq!(consume(&mut stream, 1).await, [(200, 1)]);
+}
+
+#[tokio::test]
+async fn a_received_message_names_the_broker_group_that_stores_it() {
+    let two_groups = Cluster::builder().configure(|config| {
+        let mut second = config.groups[0].clone();
+        (second.id, second.name) = (2, "group-2".to_owned());
+        config.groups.push(second);
+    });
+    let cluster = two_groups.start().await.unwrap();
+    let client = cluster.client();
+    client.admin().topics().create(NewTopic::new("orders").queues(1)).await.unwrap();
+    let consumer = client.simple_consumer(ConsumerOptions::new("billing").subscribe("orders", "*"));
+    let mut offsets: BTreeMap<String, Vec<i64>> = BTreeMap::new();
+    for number in 0..32 {
+        client.producer().send(Message::new("orders", "paid").id(format!("order-{number}"))).await.unwrap();
+        let message = consumer.receive(1).await.unwrap().remove(0);
+        offsets.entry(message.broker).or_default().push(message.queue_offset);
+    }
+    assert_eq!(offsets.len(), 2, "{offsets:?}");
+    for (broker, offsets) in offsets {
+        assert_eq!(offsets, Vec::from_iter(0..offsets.len() as i64), "messages of {broker}");
+    }
 }

@@ -193,7 +193,9 @@ impl Accounts {
                 Some(self.with(acks.consumer_group, book, |of, _| of.acks(index, acks, outcomes)))
             }
             (
-                Command::ChangeInvisible(change) | Command::SuspendDelivery(change),
+                Command::ChangeInvisible(change)
+                | Command::DetachLease(change)
+                | Command::SuspendDelivery(change),
                 Answer::Changed(outcome),
             ) => {
                 let book = *self.books.get(&change.topic)?;

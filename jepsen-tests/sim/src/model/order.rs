@@ -214,7 +214,9 @@ impl Order {
                 Ok(())
             }
             (
-                Command::ChangeInvisible(change) | Command::SuspendDelivery(change),
+                Command::ChangeInvisible(change)
+                | Command::DetachLease(change)
+                | Command::SuspendDelivery(change),
                 Answer::Changed(outcome),
             ) if Some(change.topic) == self.topic => {
                 if let ChangeOutcome::Changed { until, .. } = outcome {

@@ -205,7 +205,9 @@ impl Story {
                     self.acknowledged(page, ack.consumer_group, entry.epoch);
                 }
             }
-            Command::ChangeInvisible(change) | Command::SuspendDelivery(change)
+            Command::ChangeInvisible(change)
+            | Command::DetachLease(change)
+            | Command::SuspendDelivery(change)
                 if (change.topic, change.queue, change.offset) == (self.topic, queue, at) =>
             {
                 let suspended = matches!(command, Command::SuspendDelivery(_));
@@ -214,6 +216,9 @@ impl Story {
                 self.moved(page, change.consumer_group, change.epoch, what, |held| {
                     held.until_ms = until.get();
                     held.suspended = suspended;
+                    if matches!(command, Command::DetachLease(_)) {
+                        held.client = ledgermq_state::ClientHash::NONE.get();
+                    }
                 });
             }
             Command::DeliverySteps(shared) => shared.steps.iter().for_each(|step| self.delivery(page, step)),

@@ -193,3 +193,15 @@ fn a_client_that_ends_and_a_delivery_that_is_told_by_its_number() {
     let expected = [("stored", 0), ("delivered", 1), ("released", 0), ("delivered", 2), ("acknowledged", 2)];
     assert_eq!(rows[..5], told(&expected));
 }
+
+#[test]
+fn a_detached_lease_is_not_shown_as_released() {
+    let mut bed = Bed::new();
+    let Granted { queue, offset, epoch, .. } = bed.lease(false)[0];
+    let (consumer_group, topic, invisible_ms) = (GROUP, TOPIC, INVISIBLE_MS);
+    let change =
+        ledgermq_state::ChangeInvisible { consumer_group, topic, queue, offset, epoch, invisible_ms };
+    bed.propose(&Command::DetachLease(change));
+    bed.propose(&Command::ReleaseClient(ReleaseClient { consumer_group, client: ClientHash(7) }));
+    assert_eq!(bed.rows(usize::MAX).last().expect("rows").what, "invisible duration changed");
+}
