@@ -17,7 +17,7 @@ const MEASURES: [&str; 4] = ["broker allocations", "broker bytes", "client alloc
 const BOUNDS: [(usize, Cost, Cost); 2] = [
     (1, [114, 27_500, 30, 7_800], [287, 71_000, 77, 13_400]),
     // A batch record is copied once more when it is packed, and once when it is opened.
-    (32, [10, 6_700, 8, 3_000], [22, 8_300, 17, 3_900]),
+    (32, [5, 5_200, 8, 2_300], [22, 8_300, 17, 3_900]),
 ];
 
 type Cost = [usize; MEASURES.len()];

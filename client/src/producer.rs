@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ledgermq_common::clock::{Clock, SystemClock};
 use ledgermq_common::limits::{COMMAND_BYTES_MAX, SEND_BATCH_MESSAGES_MAX};
-use ledgermq_proto::framing::framed;
+use ledgermq_proto::fields;
+use ledgermq_proto::framing::framed_with;
 use ledgermq_proto::messaging::StoreBatchRequest;
 use ledgermq_proto::rocketmq as wire;
 use tokio::time::Instant;
@@ -22,6 +23,11 @@ use crate::send_order::{SendOrder, Turn};
 use crate::session::{Session, messaging};
 use crate::trace::{self, TraceContext};
 use crate::transport::Rpc;
+
+/// The number of the field `SendMessageRequest.messages`.
+const MESSAGES_FIELD: u64 = 1;
+/// The usual size of an encoded message without its body.
+const MESSAGE_OVERHEAD_BYTES: usize = 160;
 
 /// Sends messages, with one request for each call. Cloning is cheap, and clones are one client to the
 /// cluster.
@@ -83,7 +89,7 @@ impl Producer {
     /// If the future is dropped, either all messages or none may still be stored.
     pub async fn send_many(&self, messages: Vec<Message>) -> Result<Vec<SendReceipt>, SendError> {
         let stored = self.store(messages, wire::MessageType::Normal).await?;
-        Ok(stored.into_iter().map(|(receipt, _)| receipt).collect())
+        Ok(stored.map(|(receipt, _)| receipt).collect())
     }
 
     /// Sends messages of several topics of one broker group in one request, which is stored completely or not
@@ -120,9 +126,8 @@ impl Producer {
     pub(crate) async fn send_half(&self, message: Message) -> Result<(SendReceipt, String), SendError> {
         let malformed =
             |what: &str| crate::error::MalformedAnswer { operation: "send", what: what.to_owned() };
-        let stored = self.store(vec![message], wire::MessageType::Transaction).await?;
-        let (receipt, entry) =
-            stored.into_iter().next().ok_or_else(|| malformed("no receipt for a message"))?;
+        let mut stored = self.store(vec![message], wire::MessageType::Transaction).await?;
+        let (receipt, entry) = stored.next().ok_or_else(|| malformed("no receipt for a message"))?;
         match entry.map(|entry| entry.transaction_id).filter(|id| !id.is_empty()) {
             Some(transaction_id) => Ok((receipt, transaction_id)),
             None => Err(malformed("a half message without a transaction id").into()),
@@ -137,18 +142,28 @@ impl Producer {
         &self,
         messages: Vec<Message>,
         message_type: wire::MessageType,
-    ) -> Result<Vec<(SendReceipt, Option<wire::SendResultEntry>)>, SendError> {
+    ) -> Result<impl Iterator<Item = (SendReceipt, Option<wire::SendResultEntry>)>, SendError> {
         check_batch(&messages)?;
-        let (span, messages) = self.begin(messages, message_type);
-        let (count, bytes) = (messages.len(), body_bytes(&messages));
+        let (count, bytes) = (messages.len(), messages.iter().map(|message| message.body.len()).sum());
+        let span = trace::send_span(&messages[0].topic, count);
+        let (mut ids, mut ordered) = (Vec::with_capacity(count), Vec::new());
+        // Each message is converted, encoded and dropped before the next, while it is in the processor's cache.
+        let body = framed_with(bytes + count * MESSAGE_OVERHEAD_BYTES, |out| {
+            for mut message in messages.into_iter().map(span.in_scope(|| self.encoder(message_type))) {
+                fields::put_message(out, MESSAGES_FIELD, &message);
+                let system = message.system_properties.get_or_insert_default();
+                ids.push(std::mem::take(&mut system.message_id));
+                if system.message_group.is_some() {
+                    ordered.push(message);
+                }
+            }
+        });
         let stored = async {
             let budget = self.session.send_budget("send");
-            let _turn = self.turn(&messages, &budget).await?;
-            let request = wire::SendMessageRequest { messages };
-            let body = framed(&request);
-            let ids = message_ids(request);
+            let _turn = self.turn(&ordered, &budget).await?;
+            drop(ordered);
             let (entries, attempts) = self.submit(body, count, budget).await?;
-            Ok(receipts(ids, entries, attempts).collect())
+            Ok(receipts(ids, entries, attempts))
         };
         let outcome = stored.instrument(span.clone()).await;
         self.record(&span, count, bytes, outcome)

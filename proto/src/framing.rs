@@ -20,6 +20,21 @@ pub fn framed(message: &impl Message) -> Bytes {
     out.into()
 }
 
+/// A body of one message, whose fields `write` appends. `capacity` is their expected size.
+pub fn framed_with(capacity: usize, write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = Vec::with_capacity(PREFIX_BYTES + capacity);
+    out.resize(PREFIX_BYTES, 0);
+    write(&mut out);
+    let length = u32::try_from(out.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
+    out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    out.into()
+}
+
+/// Decodes a message, with the error of the generated code.
+pub fn decode<M: Message + Default>(encoded: Bytes) -> Result<M, Status> {
+    M::decode(encoded).map_err(|error| Status::internal(error.to_string()))
+}
+
 pub fn put(message: &impl Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
     out.reserve(PREFIX_BYTES + length);
@@ -53,6 +68,11 @@ impl Deframer {
 
     /// The next message, once all of it is there. The codes of errors are those of the generated code.
     pub fn message<M: Message + Default>(&mut self, bytes_max: usize) -> Result<Option<M>, Status> {
+        self.encoded(bytes_max)?.map(decode).transpose()
+    }
+
+    /// Like [`Self::message`], without decoding it.
+    pub fn encoded(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         let mut unread: &[u8] = if self.joined.is_empty() { &self.piece } else { &self.joined };
         if unread.len() < PREFIX_BYTES {
             return Ok(None);
@@ -75,6 +95,6 @@ impl Deframer {
             self.piece = std::mem::take(&mut self.joined).freeze();
         }
         self.piece.advance(PREFIX_BYTES);
-        M::decode(self.piece.split_to(length)).map(Some).map_err(|error| Status::internal(error.to_string()))
+        Ok(Some(self.piece.split_to(length)))
     }
 }

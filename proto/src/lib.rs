@@ -26,6 +26,7 @@
     reason = "generated from names and comments"
 )]
 
+pub mod fields;
 pub mod framing;
 mod identity;
 pub mod peer;

@@ -340,7 +340,7 @@ pub fn timestamp(at: UnixMillis) -> prost_types::Timestamp {
 }
 
 /// `None` before 1970.
-fn read_timestamp(at: &prost_types::Timestamp) -> Option<UnixMillis> {
+pub fn read_timestamp(at: &prost_types::Timestamp) -> Option<UnixMillis> {
     let seconds = u64::try_from(at.seconds).ok()?;
     let nanos = u64::try_from(at.nanos).ok()?;
     seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000).map(UnixMillis)

@@ -22,6 +22,7 @@ pub struct RemotingProducer {
     cluster: Cluster,
     topic: String,
     queues: Vec<Queue>,
+    /// Of a request. That of a batch is a template, in which each send sets the numbers of the ids.
     body: Bytes,
     /// In each request.
     batch: usize,
@@ -42,7 +43,21 @@ impl RemotingProducer {
         let queues = cluster.queues(topic).await?;
         ensure!(!queues.is_empty(), "topic {topic} has no queues");
         let id_prefix = format!("{:016X}", rand::random::<u64>());
-        Ok(Self { cluster, topic: topic.to_owned(), queues, body, batch, id_prefix, sent: AtomicU64::new(0) })
+        let mut producer = Self {
+            cluster,
+            topic: topic.to_owned(),
+            queues,
+            body,
+            batch,
+            id_prefix,
+            sent: AtomicU64::new(0),
+        };
+        if batch > 1 {
+            let (mut one, properties) = (BytesMut::new(), producer.properties(0)?);
+            BatchMessage { flag: 0, body: producer.body, properties }.encode(&mut one)?;
+            producer.body = one.repeat(batch).into();
+        }
+        Ok(producer)
     }
 
     /// One request, to the queue whose turn it is.
@@ -64,10 +79,12 @@ impl RemotingProducer {
             (request::SEND_MESSAGE_V2, self.body.clone())
         } else {
             header.is_batch = Some(true);
-            let mut body = BytesMut::with_capacity(self.batch * (self.body.len() + 64));
-            for number in first..first + self.batch as u64 {
-                let properties = self.properties(number)?;
-                BatchMessage { flag: 0, body: self.body.clone(), properties }.encode(&mut body)?;
+            let mut body = BytesMut::from(&self.body[..]);
+            for (message, number) in body.chunks_exact_mut(self.body.len() / self.batch).zip(first..) {
+                // A message ends with the 16 digits of its number and a separator.
+                for (place, digit) in message.iter_mut().rev().skip(1).take(16).enumerate() {
+                    *digit = b"0123456789ABCDEF"[(number >> (4 * place)) as usize & 15];
+                }
             }
             (request::SEND_BATCH_MESSAGE, body.freeze())
         };

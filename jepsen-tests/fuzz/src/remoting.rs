@@ -23,7 +23,9 @@ pub(crate) fn bytes(input: &[u8]) {
             assert_eq!(again, Ok(vec![record]));
         }
     }
-    for message in batch::messages(all).map_while(Result::ok) {
+    let views: Vec<_> = batch::views(input).collect();
+    for (index, message) in batch::messages(all).map_while(Result::ok).enumerate() {
+        assert_eq!(views[index].map(|view| (view.flag, view.body)), Some((message.flag, &message.body[..])));
         let mut out = BytesMut::new();
         message.encode(&mut out).expect("what was read fits");
         assert_eq!(batch::messages(out.freeze()).collect::<Vec<_>>(), [Ok(message)]);

@@ -8,6 +8,7 @@
 //! | [`Edge::fetch`] | [`Intent::Subscribe`] | enough bytes, until the end of the poll |
 //! | [`Edge::seek`] | nothing; the front authorizes it | a read barrier |
 
+mod packer;
 pub mod packing;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use ledgermq_common::{GroupName, PhysicalOffset, QueueId, QueueOffset, TopicName
 use ledgermq_records::{Batch, BatchError, IndexHashes, Origin, Tags};
 use tokio::time::Instant;
 
+pub use self::packer::{Packer, PlainMessage};
 use crate::context::CallContext;
 use crate::edge::{Edge, answer_by, wrong_response};
 use crate::errand::Execution;

@@ -1,15 +1,14 @@
 //! Packs the messages of one send into a batch, if they come back from it exactly.
 //!
-//! The leader packs every such send. A node that would forward one packs it first, so that neither side handles its
-//! messages one by one; if the leader rejects that batch, the send is forwarded as it was.
+//! The leader packs every such send that reaches it. A front may pack one straight from its request, and a node that
+//! would forward one packs it first. If the leader rejects that batch, the messages are sent as they were.
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::{BodyEncoding, Message, MessageProperties, MessageType};
-use ledgermq_common::{GroupName, PhysicalOffset, QueueOffset, features};
-use ledgermq_records::{BatchBuilder, Codec, IndexHashes, MessageView};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use ledgermq_common::{GroupName, PhysicalOffset, QueueOffset, TopicName, features};
 
-use super::{Appended, BatchRejection, NewBatch, Packed};
+use super::packer::{Identity, Packer, PlainMessage};
+use super::{Appended, BatchRejection, NewBatch};
 use crate::carriers::REPEATS_ONLY;
 use crate::context::CallContext;
 use crate::edge::Edge;
@@ -40,96 +39,45 @@ pub fn is_candidate(send: &SendRequest) -> bool {
             )
             && !message.properties.has_headers_or_null_body()
     };
-    messages.len() >= MESSAGES_MIN
-        && !send.is_joined
-        && messages.iter().all(is_plain)
-        && body_bytes(messages) <= messages.len() * MEAN_BODY_BYTES_MAX
+    !send.is_joined && is_worth_packing(messages.len(), body_bytes(messages)) && messages.iter().all(is_plain)
+}
+
+/// Whether `count` messages of `bytes` in total are numerous and small enough for a batch.
+pub fn is_worth_packing(count: usize, bytes: usize) -> bool {
+    count >= MESSAGES_MIN && bytes <= count * MEAN_BODY_BYTES_MAX
 }
 
 fn body_bytes(messages: &[Message]) -> usize {
     messages.iter().map(|message| message.body.len()).sum()
 }
 
-/// The identity of a candidate in the deduplication window: the ids and contents of its messages, in their order. It
-/// omits the fields that a retry may change. It is stored, so the function never changes.
+/// The identity of a candidate in the deduplication window.
 pub fn identity(messages: &[Message]) -> u128 {
-    let mut hash = 0u64;
-    let mut add = |field: u64, bytes: &[u8]| hash = xxh3_64_with_seed(bytes, hash.wrapping_add(field));
-    for Message { id, properties, body, .. } in messages {
-        add(1, id.as_bytes());
-        properties.tag.iter().for_each(|tag| add(2, tag.as_bytes()));
-        properties.keys.iter().for_each(|key| add(3, key.as_bytes()));
-        properties.message_group.iter().for_each(|group| add(4, group.as_bytes()));
-        for (name, value) in &properties.user {
-            add(5, name.as_bytes());
-            add(6, value.as_bytes());
-        }
-        add(7, body);
-    }
-    let first_id = messages.first().map_or(0, |first| xxh3_64(first.id.as_bytes()));
-    (u128::from(first_id) << 64) | u128::from(hash)
+    let (mut identity, mut plain) = (Identity::default(), PlainMessage::default());
+    messages.iter().for_each(|message| identity.add(plain.fill(message, UnixMillis::default())));
+    identity.finish()
 }
 
 /// Packs a [candidate](is_candidate). Returns `None` if one of its messages would not come back exactly.
 pub fn pack(send: &SendRequest, identity: u128, now: UnixMillis) -> Option<NewBatch> {
     let (messages, first) = (send.messages.as_slice(), send.messages.first()?);
-    let value_bytes = body_bytes(messages);
-    let mut builder = BatchBuilder::with_capacity(value_bytes + messages.len() * RECORD_OVERHEAD_BYTES);
-    let (mut hashes, mut joined) = (IndexHashes::default(), String::new());
-    // Hidden names sort before all others.
-    let is_hidden = |(name, _): &(&String, &String)| name.starts_with('\u{1}');
-    let hidden = first.properties.user.iter().take_while(is_hidden);
-    for Message { id, born_at, properties, body, .. } in messages {
-        if properties.keys.iter().any(|key| key.contains(' '))
-            || !properties.user.iter().take_while(is_hidden).eq(hidden.clone())
-        {
-            return None;
-        }
-        let keys = match properties.keys.as_slice() {
-            [] => None,
-            [key] => Some(key.as_str()),
-            keys => {
-                keys.iter().for_each(|key| hashes.add_key(key.as_bytes()));
-                joined.clear();
-                joined.extend(keys.iter().flat_map(|key| [" ", key.as_str()]).skip(1));
-                Some(joined.as_str())
+    let mut packer = Packer::with_capacity(body_bytes(messages) + messages.len() * RECORD_OVERHEAD_BYTES);
+    let mut plain = PlainMessage::default();
+    messages.iter().try_for_each(|message| packer.push_unhashed(plain.fill(message, now)))?;
+    let batch = packer.finish(send.topic.clone(), first.queue, first.properties.born_host.clone())?;
+    Some(NewBatch { generation: send.generation, identity, ..batch })
+}
+
+impl BatchRejection {
+    /// Returns the error if it ends a packed send. After any other rejection, its messages are sent unpacked.
+    pub fn final_error(&self) -> Option<&Refused> {
+        match self {
+            Self::Refused(refused) if refused.code == Code::TooManyRequests && !refused.is_disk_full() => {
+                Some(refused)
             }
-        };
-        let view = MessageView {
-            id,
-            born_at: born_at.unwrap_or(now),
-            tag: properties.tag.as_deref(),
-            keys,
-            message_group: properties.message_group.as_deref(),
-            trace_context: properties.trace_context.as_deref(),
-            body,
-        };
-        let shown = properties.user.iter().skip_while(is_hidden);
-        if !builder.push_view(&view, shown.map(|(name, value)| (name.as_str(), value.as_str()))) {
-            return None;
+            _ => None,
         }
-        hashes.add_id(id);
-        keys.iter().for_each(|keys| hashes.add_key(keys.as_bytes()));
     }
-    let (batch, summary) = builder.finish(Codec::None);
-    let packed = Packed {
-        first_id: first.id.clone(),
-        is_fifo: first.message_type == MessageType::Fifo,
-        hidden: hidden.map(|(name, value)| (name.clone(), value.clone())).collect(),
-    };
-    Some(NewBatch {
-        topic: send.topic.clone(),
-        queue: first.queue,
-        generation: send.generation,
-        batch,
-        identity,
-        hashes: hashes.finish(),
-        tags: summary.tags,
-        has_null_key: summary.has_null_key,
-        value_bytes: value_bytes as u64,
-        born_host: first.properties.born_host.clone(),
-        packed: Some(packed),
-    })
 }
 
 impl Appended {
@@ -156,32 +104,70 @@ impl Edge {
         group: &GroupName,
         send: &SendRequest,
     ) -> Result<Option<Vec<Stored>>, Refused> {
-        let leaders = self.leaders();
-        let is_forwarded =
-            leaders.get(group).leader.is_some_and(|leader| !self.shared.caller.is_this_node(leader));
-        if !is_forwarded
-            || leaders.feature_level(group) < features::RECORD_BATCHES
-            || send.generation == REPEATS_ONLY
-            || !is_candidate(send)
-        {
+        let leader = self.leaders().get(group).leader;
+        let is_packed = leader.is_some_and(|leader| !self.shared.caller.is_this_node(leader))
+            && send.generation != REPEATS_ONLY
+            && is_candidate(send)
+            && self.takes_packed(context, group, &send.topic, send.messages[0].message_type).await;
+        let packed = is_packed.then(|| pack(send, identity(&send.messages), self.now()));
+        let Some(batch) = packed.flatten() else { return Ok(None) };
+        let appended = self.append_one(context, admitted, group, batch).await?;
+        Ok(appended.map(|appended| appended.of_messages(send.messages.len())))
+    }
+
+    /// Like [`Self::send`], for normal messages that a front has packed. Returns `None` if they have to be sent
+    /// unpacked.
+    pub async fn send_packed(
+        &self,
+        context: &CallContext,
+        admitted: &Admitted,
+        batch: NewBatch,
+    ) -> Result<Option<Appended>, Refused> {
+        let Some(packed) = &batch.packed else { return Ok(None) };
+        let (carriers, accepted) = self.carrier(context, &batch.topic, &packed.first_id).await?;
+        if accepted != MessageType::Normal || carriers.is_keyed || !carriers.asked_first.is_empty() {
             return Ok(None);
         }
-        let takes_it =
-            self.described_by(context, group, &send.topic).await.ok().flatten().is_some_and(|topic| {
-                topic.message_type == send.messages[0].message_type
+        self.append_packed(context, admitted, &carriers.chosen, batch).await
+    }
+
+    /// Like [`Self::send_packed`], to the broker group that the caller has chosen.
+    pub async fn append_packed(
+        &self,
+        context: &CallContext,
+        admitted: &Admitted,
+        group: &GroupName,
+        batch: NewBatch,
+    ) -> Result<Option<Appended>, Refused> {
+        if !self.takes_packed(context, group, &batch.topic, MessageType::Normal).await {
+            return Ok(None);
+        }
+        self.append_one(context, admitted, group, batch).await
+    }
+
+    async fn takes_packed(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+        topic: &TopicName,
+        message_type: MessageType,
+    ) -> bool {
+        self.leaders().feature_level(group) >= features::RECORD_BATCHES
+            && self.described_by(context, group, topic).await.ok().flatten().is_some_and(|topic| {
+                topic.message_type == message_type
                     && topic.config.takes_batch_records()
                     && !topic.config.is_compacted()
-            });
-        let packed = takes_it.then(|| pack(send, identity(&send.messages), self.now()));
-        let Some(batch) = packed.flatten() else { return Ok(None) };
-        match self.append_batches(context, admitted, group, vec![batch]).await?.results.pop() {
-            Some(Ok(appended)) => Ok(Some(appended.of_messages(send.messages.len()))),
-            Some(Err(BatchRejection::Refused(refused)))
-                if refused.code == Code::TooManyRequests && !refused.is_disk_full() =>
-            {
-                Err(refused)
-            }
-            _ => Ok(None),
-        }
+            })
+    }
+
+    async fn append_one(
+        &self,
+        context: &CallContext,
+        admitted: &Admitted,
+        group: &GroupName,
+        batch: NewBatch,
+    ) -> Result<Option<Appended>, Refused> {
+        let result = self.append_batches(context, admitted, group, vec![batch]).await?.results.pop();
+        result.transpose().or_else(|rejection| rejection.final_error().cloned().map_or(Ok(None), Err))
     }
 }

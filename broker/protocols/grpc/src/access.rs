@@ -11,6 +11,7 @@ use ledgermq_access::{Credential, Presented};
 use ledgermq_edge::Edge;
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::Refused;
+use ledgermq_edge::record_batches::NewBatch;
 use ledgermq_edge::users::Intent;
 use ledgermq_proto::messaging::{
     CommitOffsetRequest, CommittedOffsetRequest, GetLatestRequest, StoreBatchRequest,
@@ -94,6 +95,7 @@ macro_rules! intends {
 intends! {
     // Validation rejects a request with messages of several topics.
     SendMessageRequest: |it| [Intent::Produce(name(it.messages.first().and_then(|first| first.topic.as_ref())))];
+    NewBatch: |it| [Intent::Produce(it.topic.as_str())];
     StoreBatchRequest: |it| {
         let topics: BTreeSet<&str> = it.messages.iter().map(|message| name(message.topic.as_ref())).collect();
         topics.into_iter().map(Intent::Produce)

@@ -128,7 +128,7 @@ impl Calls {
             Err(status) => return reply.fail(status),
         };
         let is_small = match &request {
-            Request::Send(_) | Request::Ack(_) => bytes <= SMALL_REQUEST_BYTES_MAX,
+            Request::Send(_) | Request::SendMany(_) | Request::Ack(_) => bytes <= SMALL_REQUEST_BYTES_MAX,
             Request::Receive(receive) => receive.batch_size == 1,
             Request::Pull(_) => false,
         };

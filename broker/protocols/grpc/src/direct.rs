@@ -4,6 +4,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use ledgermq_edge::arrival::Arrival;
@@ -22,7 +23,9 @@ use crate::Front;
 use crate::access::Intends;
 use crate::reply::{Reply, ReplyBody};
 use crate::request::Request;
+use crate::send::none_stored;
 use crate::service::{admit, refusal};
+use crate::transcode::{self, Transcoded, transcode};
 
 /// Deliveries are encoded so many bytes at a time, as the connection takes them.
 const PIECE_BYTES: usize = 48 * 1024;
@@ -50,6 +53,7 @@ impl Call {
     pub fn run(self, request: Request, reply: Reply) -> Work {
         match request {
             Request::Send(request) => Box::pin(self.send(request, reply)),
+            Request::SendMany(encoded) => Box::pin(self.send_many(encoded, reply)),
             Request::Receive(request) => Box::pin(self.receive(request, reply)),
             Request::Pull(request) => Box::pin(self.pull(request, reply)),
             Request::Ack(request) => Box::pin(self.ack(request, reply)),
@@ -63,6 +67,38 @@ impl Call {
         });
         if let Some(response) = reply.unless_reset(sent).await {
             reply.unary(&response);
+        }
+    }
+
+    async fn send_many(mut self, encoded: Bytes, mut reply: Reply) {
+        if let Some(Transcoded { batch, ids }) = transcode(&encoded, self.context.peer, self.front.edge.now())
+        {
+            let outcome = {
+                let sent = pin!(async {
+                    self.admit(&batch).await?;
+                    let admitted = self.front.edge.admit_send()?;
+                    self.front.edge.send_packed(&self.context, &admitted, batch).await
+                });
+                reply.unless_reset(sent).await
+            };
+            match outcome {
+                None => return,
+                Some(Ok(Some(appended))) => {
+                    return reply.unary_framed(transcode::response(&ids, appended.offset));
+                }
+                Some(Err(refused)) => {
+                    return reply.unary(&none_stored(
+                        &self.context,
+                        refused,
+                        ids.into_iter().map(str::to_owned),
+                    ));
+                }
+                Some(Ok(None)) => {}
+            }
+        }
+        match framing::decode(encoded) {
+            Ok(request) => self.send(request, reply).await,
+            Err(status) => reply.fail(status),
         }
     }
 

@@ -1,13 +1,20 @@
 //! What the fuzz targets call: requests as a client sends them, up to the point where they are understood or
 //! refused. Not part of the public interface.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::MessageType;
+use ledgermq_edge::group_call::SendRequest;
 use ledgermq_edge::protobuf::read_sent;
+use ledgermq_edge::record_batches::packing;
 use ledgermq_edge::validate::{ack_entries, attempt_id, deliver_at_ms, message_id, receipt_handle};
 use ledgermq_proto::framing::Deframer;
 use ledgermq_proto::{messaging, rocketmq};
 use prost::Message as _;
 
+use crate::transcode::{Transcoded, transcode};
 use crate::validate;
 
 /// The clock of a request, in Unix milliseconds: some day.
@@ -23,6 +30,7 @@ pub fn client_request(bytes: &[u8]) {
     );
     match kind % 7 {
         0 => {
+            transcodes_exactly(&rest.repeat(packing::MESSAGES_MIN));
             if let Ok(request) = rocketmq::SendMessageRequest::decode(rest) {
                 let Ok(topic) = validate::messages(&request.messages, NOW_MS) else { return };
                 for (index, message) in request.messages.into_iter().enumerate() {
@@ -85,6 +93,19 @@ pub fn client_request(bytes: &[u8]) {
             }
         }
     }
+}
+
+/// Returns whether a send is transcoded, and checks the result against the decoder.
+pub(crate) fn transcodes_exactly(encoded: &[u8]) -> bool {
+    let (peer, now) = (Some(SocketAddr::from(([127, 0, 0, 1], 1))), UnixMillis(NOW_MS));
+    let Some(Transcoded { batch, ids }) = transcode(encoded, peer, now) else { return false };
+    let request = rocketmq::SendMessageRequest::decode(encoded).expect("a transcoded request is well-formed");
+    let topic = validate::messages(&request.messages, NOW_MS).expect("a transcoded request is valid");
+    let messages = request.messages.into_iter().map(|message| read_sent(message, topic.clone(), peer));
+    let send = SendRequest { messages: Arc::new(messages.collect()), topic, generation: 0, is_joined: false };
+    assert!(packing::is_candidate(&send) && send.messages.iter().map(|message| &message.id).eq(ids));
+    assert_eq!(packing::pack(&send, packing::identity(&send.messages), now), Some(batch));
+    true
 }
 
 /// A handle that is let through is the one text of what it says.

@@ -11,6 +11,7 @@
 //! | [`calls`] | which code serves a call, and on which task; [`request`] and [`reply`] are the two sides of its stream |
 //! | [`direct`] | sends, receives and acknowledgements, without the generated code |
 //! | [`joining`] | single sends and acknowledgements that share a request to the leader |
+//! | [`transcode`] | batches that are stored without decoding their messages |
 //! | [`service`] | the gRPC services; one module per RPC family behind them |
 //! | [`headers`] | who calls and how long they wait |
 //! | [`access`] | the credential and the intents of a call |
@@ -49,6 +50,7 @@ pub mod service;
 mod settings;
 mod status;
 mod tags;
+mod transcode;
 mod validate;
 
 use std::sync::Arc;

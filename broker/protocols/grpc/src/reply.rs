@@ -28,8 +28,12 @@ pub(crate) struct ReplyBody(SendStream<Bytes>);
 impl Reply {
     /// Responds with one message and the status OK.
     pub fn unary(self, response: &impl Message) {
+        self.unary_framed(framed(response));
+    }
+
+    pub fn unary_framed(self, response: Bytes) {
         if let Some(mut body) = self.begin()
-            && body.0.send_data(framed(response), false).is_ok()
+            && body.0.send_data(response, false).is_ok()
         {
             body.end();
         }

@@ -13,11 +13,13 @@ use bytes::Bytes;
 use h2::RecvStream;
 use http_body::Frame;
 use ledgermq_common::limits::CLIENT_REQUEST_BYTES_MAX;
-use ledgermq_proto::framing::Deframer;
+use ledgermq_proto::framing::{self, Deframer};
 use ledgermq_proto::rocketmq::{
     AckMessageRequest, PullMessageRequest, ReceiveMessageRequest, SendMessageRequest,
 };
 use tonic::Status;
+
+use crate::transcode;
 
 /// The calls that [`crate::direct`] serves.
 #[derive(Clone, Copy)]
@@ -30,6 +32,8 @@ pub(crate) enum Method {
 
 pub(crate) enum Request {
     Send(SendMessageRequest),
+    /// An encoded `SendMessageRequest` with enough messages for a record batch.
+    SendMany(Bytes),
     Receive(Box<ReceiveMessageRequest>),
     Pull(Box<PullMessageRequest>),
     Ack(AckMessageRequest),
@@ -48,7 +52,10 @@ impl Method {
 
     fn decode(self, from: &mut Deframer) -> Result<Option<Request>, Status> {
         Ok(match self {
-            Self::Send => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Send),
+            Self::Send => match from.encoded(CLIENT_REQUEST_BYTES_MAX)? {
+                Some(encoded) if transcode::batch_len(&encoded).is_some() => Some(Request::SendMany(encoded)),
+                encoded => encoded.map(framing::decode).transpose()?.map(Request::Send),
+            },
             Self::Receive => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Receive),
             Self::Pull => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Pull),
             Self::Ack => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Ack),

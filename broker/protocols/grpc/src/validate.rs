@@ -18,6 +18,7 @@ use ledgermq_common::times::length_of;
 use ledgermq_common::{ConsumerGroupName, QueueOffset, TopicName, rocketmq_names};
 use ledgermq_edge::group_call::{Code, Filter, Refused};
 use ledgermq_edge::protobuf::{DELAY_LEVEL_PROPERTY, delay_level, sent_type};
+use ledgermq_edge::record_batches::PlainMessage;
 use ledgermq_edge::validate::{
     AUTO_RENEW_LEASE_MS, DELIVERY_DELAY_MS_DEFAULT, DELIVERY_DELAY_MS_MAX, Invalid, has_control, lite_topic,
     message_id, sql_filter,
@@ -246,7 +247,8 @@ fn check_message(index: usize, message: &Message, now_ms: u64) -> Result<usize, 
     if message.body.len() > MESSAGE_BODY_BYTES_MAX {
         return Err(Invalid::BodyTooLarge { index, bytes: message.body.len() }.into());
     }
-    let properties_bytes = check_properties(index, message, system)?;
+    let properties = message.user_properties.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    let properties_bytes = check_properties(index, properties, system.tag.as_deref(), &system.keys)?;
     message_id(index, &system.message_id)?;
     check_delivery(index, system, now_ms)?;
     check_message_group(index, system.message_group.as_deref().unwrap_or(""))?;
@@ -272,23 +274,42 @@ fn check_message(index: usize, message: &Message, now_ms: u64) -> Result<usize, 
         + system.message_id.len()
         + trace_bytes
         + system.born_host.len()
-        + 16 * (message.user_properties.len() + system.keys.len())
         + MESSAGE_OVERHEAD_BYTES)
 }
 
-fn check_properties(index: usize, message: &Message, system: &SystemProperties) -> Result<usize, Refused> {
-    let properties = &message.user_properties;
+/// Like [`check_message`], for a message that is being transcoded; the packer checks its id. Returns `None` if it is
+/// invalid or has a delay level.
+pub fn plain_message(message: &PlainMessage<'_>, born_host_bytes: usize) -> Option<usize> {
+    let properties_bytes =
+        check_properties(0, message.user.iter().copied(), message.tag, &message.keys).ok()?;
+    let (body_bytes, trace_bytes) = (message.body.len(), message.trace_context.map_or(0, str::len));
+    let is_plain = (1..=MESSAGE_BODY_BYTES_MAX).contains(&body_bytes)
+        && trace_bytes <= TRACE_CONTEXT_BYTES_MAX
+        && born_host_bytes <= BORN_HOST_BYTES_MAX
+        && message.user.iter().all(|(key, _)| *key != DELAY_LEVEL_PROPERTY);
+    let bytes = body_bytes + properties_bytes + message.id.len() + trace_bytes + born_host_bytes;
+    is_plain.then_some(bytes + MESSAGE_OVERHEAD_BYTES)
+}
+
+/// Returns the room that the properties, tag and keys take in a command.
+fn check_properties<'a>(
+    index: usize,
+    properties: impl ExactSizeIterator<Item = (&'a str, &'a str)> + Clone,
+    tag: Option<&str>,
+    keys: &[impl AsRef<str>],
+) -> Result<usize, Refused> {
     if properties.len() > MESSAGE_USER_PROPERTIES_MAX {
         let count = properties.len();
         let fault =
             format!("user_properties has {count} entries; the limit is {MESSAGE_USER_PROPERTIES_MAX}");
         return reject(index, Code::MessagePropertiesTooLarge, fault);
     }
-    let tag = system.tag.as_deref().unwrap_or("");
+    let (tag, keys) = (tag.unwrap_or(""), keys.iter().map(AsRef::as_ref));
+    let framing_bytes = 16 * (properties.len() + keys.len());
     // Sizes come before the contents, so that megabytes are not scanned only to be refused.
-    let bytes = properties.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
+    let bytes = properties.clone().map(|(key, value)| key.len() + value.len()).sum::<usize>()
         + tag.len()
-        + system.keys.iter().map(String::len).sum::<usize>();
+        + keys.clone().map(str::len).sum::<usize>();
     if bytes > MESSAGE_PROPERTIES_BYTES_MAX {
         let fault = format!(
             "properties, tag and keys have {bytes} bytes; the limit is {MESSAGE_PROPERTIES_BYTES_MAX}"
@@ -313,12 +334,12 @@ fn check_properties(index: usize, message: &Message, system: &SystemProperties) 
     if let Some(fault) = text_fault(tag).or_else(|| tag.contains('|').then_some("contains '|'")) {
         return reject(index, Code::IllegalMessageTag, format!("tag \"{}\" {fault}", excerpt(tag)));
     }
-    for key in &system.keys {
+    for key in keys {
         if let Some(fault) = text_fault(key) {
             return reject(index, Code::IllegalMessageKey, format!("key \"{}\" {fault}", excerpt(key)));
         }
     }
-    Ok(bytes)
+    Ok(bytes + framing_bytes)
 }
 
 fn check_delivery(index: usize, system: &SystemProperties, now_ms: u64) -> Result<(), Refused> {

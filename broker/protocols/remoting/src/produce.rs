@@ -12,10 +12,11 @@
 //! | answer | 0 or an error: 10, 11 and 12 say "stored, but not safely", which does not happen here |
 //! | a member of the broker group is of the first release | code 14: as the leader it would store the message in another queue |
 
+mod batched;
 mod one_way;
+mod transcode;
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use ledgermq_remoting::record::{OffsetId, Properties, SysFlag, batch};
 use tokio::time::Instant;
 
 pub use self::one_way::Backlog;
+use self::transcode::Transcoded;
 use crate::connection::{ANSWER_TIME, Connection};
 use crate::incoming::{Request, Sent, stored_body};
 use crate::messages::{Generation, REGION, physical, signed};
@@ -45,8 +47,6 @@ use crate::refusal::Refusal;
 use crate::resends::{self, Attempt, Duplicate};
 use crate::{Front, access, builtin, members, recall, topic_config};
 
-/// Of an id with an IPv4 address, and its comma.
-const ID_BYTES: usize = 33;
 /// Sends that share an entry of the log, which stays far below its limit with these.
 const JOINED_MAX: usize = 30;
 const JOINED_BODY_BYTES_MAX: usize = 32 * 1024;
@@ -103,6 +103,20 @@ impl Checked {
     }
 }
 
+/// A send whose topic and queue are known.
+struct Routed {
+    send: Checked,
+    header: SendRequest,
+    topic_type: MessageType,
+    is_batch: bool,
+    is_dead_letter: bool,
+}
+
+enum Content<'a> {
+    Decoded(Vec<Sent>),
+    Transcoded(Box<Transcoded<'a>>),
+}
+
 type Outcome = Result<Vec<Stored>, Refusal>;
 
 /// Answers sends that were read together, in their order.
@@ -112,6 +126,13 @@ pub async fn send(
     connection: &Connection,
     requests: &[Frame],
 ) -> Vec<Frame> {
+    if let [request] = requests
+        && request.code == request::SEND_BATCH_MESSAGE
+        && !request.is_one_way()
+    {
+        let answer = Box::pin(batched::send(front, group, connection, request)).await;
+        return vec![answer.unwrap_or_else(|refusal| refusal.into_answer(request))];
+    }
     let checked = join_all(requests.iter().map(|request| check(front, group, connection, request))).await;
     let mut messages = Vec::with_capacity(requests.len());
     let mut attempts = Vec::with_capacity(requests.len());
@@ -137,36 +158,46 @@ pub async fn send(
         }
     }
     join_all(decisions).await;
-    for ((send, attempt), outcome) in sends.iter().zip(attempts).zip(&outcomes) {
-        if send.is_one_way {
-            continue;
-        }
+    let mut outcomes = attempts.into_iter().zip(outcomes);
+    let host = front.store_host(group, connection);
+    let mut finish = |request: &Frame, send: Checked| {
+        let (attempt, outcome) = outcomes.next().expect("an outcome for each send that was checked");
+        conclude(front, group, connection, host, request, (send, attempt), outcome)
+    };
+    let answers = requests.iter().zip(checked).map(|(request, checked)| {
+        checked.and_then(|send| finish(request, send)).unwrap_or_else(|refusal| refusal.into_answer(request))
+    });
+    answers.collect()
+}
+
+/// Records the outcome of a send, and builds its response.
+fn conclude(
+    front: &Front,
+    group: &GroupName,
+    connection: &Connection,
+    host: SocketAddr,
+    request: &Frame,
+    (send, attempt): (Checked, Attempt),
+    outcome: Outcome,
+) -> Result<Frame, Refusal> {
+    if !send.is_one_way {
         if outcome.is_err() {
             front.resends().failed(attempt);
         } else if connection.is_gone() {
             front.resends().broke(connection);
         }
     }
-    let mut outcomes = outcomes.into_iter();
-
-    let host = front.store_host(group, connection);
-    let mut finish = |request: &Frame, send: Checked| {
-        let stored = outcomes.next().expect("an outcome for each send that was checked")?;
-        send.admitted.stored();
-        if stored.iter().any(|stored| matches!(stored.place, StoredAs::Half(_))) {
-            front.has_halves(&send.topic);
-        }
-        let answer = SendAnswer {
-            // RocketMQ 5 names every message so, and RocketMQ 4 none.
-            transaction_id: send.unique_key,
-            ..answer(host, (group, &send.topic), send.queue, &stored)
-        };
-        Ok(request.answer(response::SUCCESS).with_header(&answer))
+    let stored = outcome?;
+    send.admitted.stored();
+    if stored.iter().any(|stored| matches!(stored.place, StoredAs::Half(_))) {
+        front.has_halves(&send.topic);
+    }
+    let answer = SendAnswer {
+        // RocketMQ 5 names every message so, and RocketMQ 4 none.
+        transaction_id: send.unique_key,
+        ..answer(host, (group, &send.topic), send.queue, &stored)
     };
-    let answers = requests.iter().zip(checked).map(|(request, checked)| {
-        checked.and_then(|send| finish(request, send)).unwrap_or_else(|refusal| refusal.into_answer(request))
-    });
-    answers.collect()
+    Ok(request.answer(response::SUCCESS).with_header(&answer))
 }
 
 /// Stores the messages that the leader took for duplicates once more, unless the send is a retry.
@@ -245,13 +276,29 @@ fn outcome(sent: Result<Option<Vec<Stored>>, Refused>) -> Result<Vec<Stored>, Re
     sent?.ok_or_else(|| Refusal::new(response::SYSTEM_ERROR, "the topic's queues have changed"))
 }
 
-/// What few sends wait for is boxed: it would make this larger for every send.
 async fn check(
     front: &Front,
     group: &GroupName,
     connection: &Connection,
     request: &Frame,
 ) -> Result<(Checked, Vec<Message>), Refusal> {
+    let (routed, content) = route(front, group, connection, request, false).await?;
+    let sent = match content {
+        Content::Decoded(sent) => sent,
+        Content::Transcoded(_) => read_batch(&routed.send.topic, request)?,
+    };
+    let messages = routed.messages(front, connection, request, sent).await?;
+    Ok((routed.send, messages))
+}
+
+/// What few sends wait for is boxed: it would make this larger for every send.
+async fn route<'r>(
+    front: &Front,
+    group: &GroupName,
+    connection: &Connection,
+    request: &'r Frame,
+    may_transcode: bool,
+) -> Result<(Routed, Content<'r>), Refusal> {
     let connection = &access::admit(front, connection, request).await?;
     let names = if request.code == request::SEND_MESSAGE { Names::Words } else { Names::Letters };
     let mut header = SendRequest::read_as(names, &request.ext)?;
@@ -269,12 +316,16 @@ async fn check(
     let unique_key =
         given.get(Properties::UNIQUE_KEY).filter(|_| generation == Generation::Five).map(str::to_owned);
     let priority = given.get(Properties::PRIORITY).and_then(|priority| priority.parse::<u32>().ok());
-    let sent = if is_batch {
-        read_batch(&topic, request)?
+    let may_transcode = may_transcode && !is_dead_letter && !topic.as_str().starts_with(RETRY_TOPIC_PREFIX);
+    let content = if !is_batch {
+        Content::Decoded(vec![Sent { flag: header.flag, properties: given, body: request.body.clone() }])
+    } else if may_transcode && let Some(transcoded) = transcode::transcode(&header, &request.body) {
+        Content::Transcoded(Box::new(transcoded))
     } else {
-        vec![Sent { flag: header.flag, properties: given, body: request.body.clone() }]
+        Content::Decoded(read_batch(&topic, request)?)
     };
-    let is_idempotent = sent.iter().all(|sent| sent.properties.get(resends::IDEMPOTENT) == Some("true"));
+    let is_marked = |sent: &Sent| sent.properties.get(resends::IDEMPOTENT) == Some("true");
+    let is_idempotent = matches!(&content, Content::Decoded(sent) if sent.iter().all(is_marked));
 
     builtin::prepare_send(front, &context, group, topic.as_str()).await?;
     let queues = queues_if_new(front, &context, group, &topic, &header).await?;
@@ -286,39 +337,42 @@ async fn check(
     }
     // After its leader was asked for the topic: a new group has settled its level then.
     check_level(front, &context, group).await?;
-    let (peer, now) = (connection.peer(), front.edge().now());
-    let cluster = &front.edge().cluster(&context).await?.name;
-    let of = Request {
-        topic: &topic,
-        topic_type: description.message_type,
-        generation,
-        is_batch,
-        is_dead_letter,
-        queue,
-        cluster,
-        header: &header,
-        peer,
-        born_host: connection.peer_text(),
-        opaque: request.opaque,
-        now,
-    };
-    let mut messages = Vec::with_capacity(sent.len());
-    for (index, sent) in sent.into_iter().enumerate() {
-        let body = stored_body(sent.body, SysFlag(header.sys_flag)).await?;
-        messages.push(of.read(index, Sent { body, ..sent })?);
-    }
     let is_one_way = request.is_one_way();
-    let checked = Checked {
-        admitted,
-        context,
-        topic,
-        queue,
-        is_idempotent,
-        is_one_way,
-        unique_key,
-        messages: 0..messages.len(),
-    };
-    Ok((checked, messages))
+    let send =
+        Checked { admitted, context, topic, queue, is_idempotent, is_one_way, unique_key, messages: 0..0 };
+    Ok((Routed { send, header, topic_type: description.message_type, is_batch, is_dead_letter }, content))
+}
+
+impl Routed {
+    async fn messages(
+        &self,
+        front: &Front,
+        connection: &Connection,
+        request: &Frame,
+        sent: Vec<Sent>,
+    ) -> Result<Vec<Message>, Refusal> {
+        let cluster = &front.edge().cluster(&self.send.context).await?.name;
+        let of = Request {
+            topic: &self.send.topic,
+            topic_type: self.topic_type,
+            generation: Generation::of(request.version),
+            is_batch: self.is_batch,
+            is_dead_letter: self.is_dead_letter,
+            queue: self.send.queue,
+            cluster,
+            header: &self.header,
+            peer: connection.peer(),
+            born_host: connection.peer_text(),
+            opaque: request.opaque,
+            now: front.edge().now(),
+        };
+        let mut messages = Vec::with_capacity(sent.len());
+        for (index, sent) in sent.into_iter().enumerate() {
+            let body = stored_body(sent.body, SysFlag(self.header.sys_flag)).await?;
+            messages.push(of.read(index, Sent { body, ..sent })?);
+        }
+        Ok(messages)
+    }
 }
 
 fn read_batch(topic: &TopicName, request: &Frame) -> Result<Vec<Sent>, Refusal> {
@@ -405,16 +459,12 @@ fn answer(
     asked: QueueId,
     stored: &[Stored],
 ) -> SendAnswer {
-    let mut ids = String::with_capacity(stored.len() * ID_BYTES);
-    for stored in stored {
-        let at = match stored.place {
-            StoredAs::Queue { .. } => stored.physical.unwrap_or_default(),
-            StoredAs::Half(transaction) => transaction.half,
-            StoredAs::Delayed(handle) => handle.physical,
-        };
-        write!(ids, "{},", OffsetId { store_host, physical_offset: physical(at) }).expect("a String grows");
-    }
-    ids.pop();
+    let address = |stored: &Stored| match stored.place {
+        StoredAs::Queue { .. } => stored.physical.unwrap_or_default(),
+        StoredAs::Half(transaction) => transaction.half,
+        StoredAs::Delayed(handle) => handle.physical,
+    };
+    let ids = OffsetId::join(store_host, stored.iter().map(address).map(physical));
     let first = stored.first().map(|stored| stored.place);
     let (queue, offset) = match first {
         Some(StoredAs::Queue { queue, offset }) => (queue.unwrap_or(asked), offset.get()),

@@ -115,27 +115,53 @@ impl Resends {
         messages: &mut [Message],
         is_idempotent: bool,
     ) -> Attempt {
-        let first = messages.first();
-        let of = first.map(|first| (first.topic.as_str(), first.id.as_str()));
-        let key = self.hasher.hash_one((connection.peer().ip(), group.as_str(), of));
-        let first_born_ms = first.map_or(0, born_ms);
-        let mut attempt = Attempt { key, kind: Kind::Idempotent, first_born_ms, follows_error: false };
+        let (topic, first_born_ms) =
+            messages.first().map_or(("", 0), |first| (first.topic.as_str(), born_ms(first)));
         if is_idempotent {
-            return attempt;
+            return Attempt { key: 0, kind: Kind::Idempotent, first_born_ms, follows_error: false };
         }
-        let mut is_reused = false;
-        for message in messages.iter() {
-            let hash = self.hasher.hash_one((connection.number(), &message.id));
-            is_reused |= self.recent[hash as usize % RECENT_IDS].swap(hash, Ordering::Relaxed) == hash;
-        }
-        let failed = self.failed.lock().remove(&key).filter(|failed| failed.at.elapsed() < RETRY_WITHIN);
-        match failed {
-            Some(failed) => attempt = Attempt { follows_error: true, ..failed.attempt },
-            None if is_reused => attempt.kind = self.new_send(),
-            None => attempt.kind = Kind::Undecided,
-        }
+        let ids = messages.iter().map(|message| message.id.as_str());
+        let attempt = self.classify(connection, (group, topic), first_born_ms, ids);
         attempt.mark(messages);
         attempt
+    }
+
+    /// Classifies a request that is not marked as idempotent, by the ids of its messages.
+    pub fn classify<'a>(
+        &self,
+        connection: &Connection,
+        (group, topic): (&GroupName, &str),
+        first_born_ms: u64,
+        ids: impl Iterator<Item = &'a str> + Clone,
+    ) -> Attempt {
+        let key = self.hasher.hash_one((connection.peer().ip(), group.as_str(), topic, ids.clone().next()));
+        let is_reused = self.remember(ids.map(|id| self.hasher.hash_one((connection.number(), id))));
+        match self.failed.lock().remove(&key).filter(|failed| failed.at.elapsed() < RETRY_WITHIN) {
+            Some(failed) => Attempt { follows_error: true, ..failed.attempt },
+            None => {
+                let kind = if is_reused { self.new_send() } else { Kind::Undecided };
+                Attempt { key, kind, first_born_ms, follows_error: false }
+            }
+        }
+    }
+
+    /// Adds the hashes to the cache, and returns whether it had any of them.
+    fn remember(&self, mut hashes: impl Iterator<Item = u64>) -> bool {
+        let slot = |hash: u64| &self.recent[hash as usize % RECENT_IDS];
+        let (mut chunk, mut is_known) = ([0; 32], false);
+        loop {
+            let count = chunk.iter_mut().zip(&mut hashes).map(|(place, hash)| *place = hash).count();
+            // The cache misses of loads overlap, unlike those of swaps, so all slots are loaded first.
+            for &hash in &chunk[..count] {
+                is_known |= slot(hash).load(Ordering::Relaxed) == hash;
+            }
+            for &hash in &chunk[..count] {
+                is_known |= slot(hash).swap(hash, Ordering::Relaxed) == hash;
+            }
+            if count < chunk.len() {
+                return is_known;
+            }
+        }
     }
 
     /// Makes an attempt a new send, after the leader took its `messages` for duplicates.
@@ -184,7 +210,12 @@ impl Attempt {
         self.kind == Kind::Undecided && stored.iter().any(|stored| stored.is_repeat)
     }
 
-    fn mark(&self, messages: &mut [Message]) {
+    pub fn needs_nonce(&self) -> bool {
+        matches!(self.kind, Kind::New(_))
+    }
+
+    /// Gives the messages their nonce, if they need one.
+    pub fn mark(&self, messages: &mut [Message]) {
         let Kind::New(nonce) = self.kind else { return };
         for (index, message) in messages.iter_mut().enumerate() {
             set_system_property(&mut message.properties.user, NONCE, format!("{nonce:x}.{index:x}"));

@@ -93,7 +93,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ledgermq_common::{FeatureLevel, GroupName, NodeId, QueueId};
 use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted};
+use ledgermq_edge::group_call::{
+    Code, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted, Refused,
+};
 use ledgermq_edge::users::Guard;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -223,9 +225,14 @@ impl LocalGroups for Executor {
             Ok(response) => Ok(response),
             Err(ended) => ended.into_response(),
         };
-        // A paced send is counted when it runs.
-        if !matches!(result, Ok(GroupResponse::Paced(_))) && !quotas::is_background(request) {
-            self.metrics.rpc(name_of(request), outcome_of(&result), began.elapsed());
+        let outcome = match (&result, record_batches::packed_rejection(request, &result)) {
+            // A paced send is counted when it runs, and one that is retried unpacked with its retry.
+            (Ok(GroupResponse::Paced(_)), _) => None,
+            (_, Some(rejection)) => rejection.final_error().map(outcome_of_refusal),
+            _ => Some(outcome_of(&result)),
+        };
+        if let Some(outcome) = outcome.filter(|_| !quotas::is_background(request)) {
+            self.metrics.rpc(name_of(request), outcome, began.elapsed());
         }
         result
     }
@@ -516,10 +523,13 @@ fn name_of(request: &GroupRequest) -> &'static str {
     }
 }
 
+fn outcome_of_refusal(refused: &Refused) -> &'static str {
+    if refused.throttled().is_some() { "throttled" } else { "process_request_failed" }
+}
+
 fn outcome_of(result: &Result<GroupResponse, NotExecuted>) -> &'static str {
     match result {
-        Ok(GroupResponse::Refused(refused)) if refused.throttled().is_some() => "throttled",
-        Ok(GroupResponse::Refused(_)) => "process_request_failed",
+        Ok(GroupResponse::Refused(refused)) => outcome_of_refusal(refused),
         Ok(_) => "success",
         Err(NotExecuted::NotLeader { .. } | NotExecuted::NotHosted | NotExecuted::Withheld { .. }) => {
             "not_leader"

@@ -334,6 +334,27 @@ fn every_kind_of_send_counts_once_and_ending_a_transaction_does_not() {
 }
 
 #[test]
+fn a_packed_send_over_its_quota_is_rejected_and_counted_as_throttled() {
+    let (cluster, _) = start(1, |_| {});
+    let operator = Operator::at(&cluster.nodes[0]);
+    operator.set(&cluster, rule(&format!("produce:topic:{TOPIC}"), "reject"));
+    let send = |name: &str| {
+        let messages = (0..20).map(|row| message(TOPIC, &format!("{name}-{row}"), "body")).collect();
+        let response = operator.runtime.block_on(operator.client.try_send(messages)).expect("a response");
+        assert_eq!(response.entries[19].message_id, format!("{name}-19"));
+        code(response.status.as_ref())
+    };
+    assert_eq!(["first", "second", "first"].map(send), [Code::Ok, Code::TooManyRequests, Code::Ok]);
+    let metrics = cluster.nodes[0].http("/metrics").1;
+    let count = |outcome: &str| {
+        let is_series =
+            |line: &&str| ["_count{", "\"send_message\"", outcome].iter().all(|part| line.contains(part));
+        metrics.lines().find(is_series).and_then(|line| line.rsplit(' ').next())
+    };
+    assert_eq!([count("\"success\""), count("\"throttled\"")], [Some("2"), Some("1")]);
+}
+
+#[test]
 fn throttled_consumers_get_smaller_batches_and_can_acknowledge() {
     let cluster = Cluster::start_with(1, |config| config.topics.default_queues = 1);
     let operator = Operator::at(&cluster.nodes[0]);

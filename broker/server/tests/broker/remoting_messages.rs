@@ -27,7 +27,7 @@ use crate::support::{Client, Cluster, eventually};
 pub const TOPIC: &str = "orders";
 
 /// Sends of most clients name their fields by letters.
-struct Short(SendRequest);
+pub struct Short(pub SendRequest);
 
 impl Header for Short {
     fn read_as(names: Names, ext: &Ext) -> Result<Self, FieldError> {

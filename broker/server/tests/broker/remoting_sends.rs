@@ -7,10 +7,12 @@ use ledgermq_proto::rocketmq::MessageType;
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::headers::{PullRequest, SendAnswer, SendRequest};
 use ledgermq_remoting::record::batch::BatchMessage;
-use ledgermq_remoting::record::{Record, SysFlag};
+use ledgermq_remoting::record::{OffsetId, Record, SysFlag};
 
 use crate::remoting::{Wire, start};
-use crate::remoting_messages::{bodies, connect, from_queue, properties, pulled, stored, to_queue, zlib};
+use crate::remoting_messages::{
+    Short, bodies, connect, from_queue, properties, pulled, stored, to_queue, zlib,
+};
 use crate::support::{Cluster, eventually};
 
 fn send(wire: &mut Wire, header: &SendRequest, body: impl Into<Bytes>) -> SendAnswer {
@@ -119,6 +121,33 @@ fn a_retry_after_an_error_with_an_unknown_outcome_is_stored_once() {
         (retry.code == response::SUCCESS).then_some(())
     });
     assert_eq!(bodies(&read(&mut wire, "orders", 0, 0)), ["on", "on"]);
+}
+
+#[test]
+fn a_transcoded_batch_is_stored_again_unless_it_is_a_retry() {
+    let (cluster, _) = start(3, |_| {});
+    let header = |at_ms| Short(SendRequest { is_batch: Some(true), ..object("batch", at_ms) });
+    let rows = |name: &str| batch((0..20).map(|row| format!("{name}-{row}")));
+    let send = |wire: &mut Wire, name: &str, at_ms| {
+        stored(&wire.call_with(request::SEND_BATCH_MESSAGE, &header(at_ms), rows(name)))
+    };
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut wire = through(&cluster, leader);
+    let ids = send(&mut wire, "a", 0).message_id;
+    let records = read(&mut wire, "orders", 0, 0);
+    assert_eq!(bodies(&records), Vec::from_iter((0..20).map(|row| format!("a-{row}"))));
+    let addresses = ids.split(',').map(|id| id.parse::<OffsetId>().expect("an id").physical_offset);
+    assert!(addresses.eq(records.iter().map(|record| record.physical_offset)), "{ids}");
+    assert_eq!(send(&mut wire, "a", 0).queue_offset, 20, "the same connection had its response");
+    assert_eq!(send(&mut through(&cluster, follower), "a", 1).queue_offset, 40, "another producer");
+
+    // The client does not read the response, so closing resets the connection.
+    let mut broken = through(&cluster, follower);
+    broken.send(request::SEND_BATCH_MESSAGE, &header(0), rows("b"));
+    broken.await_response();
+    drop(broken);
+    assert_eq!(send(&mut through(&cluster, follower), "b", 500).queue_offset, 60, "a retry");
+    assert_eq!(send(&mut wire, "c", 501).queue_offset, 80);
 }
 
 #[test]

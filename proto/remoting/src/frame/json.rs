@@ -78,7 +78,8 @@ fn put_number(out: &mut BytesMut, before: &str, number: i32) {
 #[inline]
 fn put_text(out: &mut BytesMut, before: &str, text: &str) {
     out.extend_from_slice(before.as_bytes());
-    if text.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+    // Without an early exit, the compiler vectorizes this for the long list of ids of a batch.
+    if text.bytes().fold(false, |any, byte| any | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
         // The buffer grows, so there is nothing to fail.
         serde_json::to_writer(out.writer(), text).expect("a text is JSON");
     } else {

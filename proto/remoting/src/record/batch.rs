@@ -10,7 +10,7 @@
 //!
 //! Topic, queue and time of birth are in the header and hold for all of them.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut, Bytes, BytesMut};
 
 use super::{Properties, each, put_body, put_properties, put_sized, sized, take_properties};
 use crate::FieldError;
@@ -49,6 +49,37 @@ impl BatchMessage {
         let body = input.take("body", body_bytes)?;
         Ok(Self { flag, body, properties: take_properties(&mut input)? })
     }
+}
+
+/// One message of a batch, borrowed from the body. Its properties have not been checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BatchView<'a> {
+    pub flag: i32,
+    pub body: &'a [u8],
+    pub properties: &'a [u8],
+}
+
+impl<'a> BatchView<'a> {
+    #[inline]
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        let total = u32::from_be_bytes(*rest.first_chunk()?) as usize;
+        let mut fields = rest.split_off(..total)?.get(12..)?;
+        let (flag, body_bytes) = (fields.try_get_i32().ok()?, fields.try_get_u32().ok()?);
+        let body = fields.split_off(..body_bytes as usize)?;
+        let properties_bytes = usize::from(fields.try_get_u16().ok()?);
+        (fields.len() == properties_bytes).then_some(Self { flag, body, properties: fields })
+    }
+}
+
+/// Like [`messages`], without allocating. A malformed message yields `None` and ends the iteration.
+pub fn views(mut rest: &[u8]) -> impl Iterator<Item = Option<BatchView<'_>>> {
+    std::iter::from_fn(move || {
+        let view = (!rest.is_empty()).then(|| BatchView::take(&mut rest))?;
+        if view.is_none() {
+            rest = &[];
+        }
+        Some(view)
+    })
 }
 
 /// The messages of a batch; the first error ends it.

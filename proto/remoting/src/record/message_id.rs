@@ -34,6 +34,23 @@ pub struct UniqueId {
     pub counter: u16,
 }
 
+impl OffsetId {
+    /// The ids of several messages of one host, separated by commas.
+    pub fn join(store_host: SocketAddr, mut offsets: impl ExactSizeIterator<Item = i64>) -> String {
+        let mut first = String::with_capacity(offsets.len() * if store_host.is_ipv4() { 33 } else { 57 });
+        let Some(physical_offset) = offsets.next() else { return first };
+        write!(first, "{}", Self { store_host, physical_offset }).expect("a String grows");
+        let host = ..first.len() - 16;
+        let mut ids = first.into_bytes();
+        for offset in offsets {
+            ids.push(b',');
+            ids.extend_from_within(host);
+            ids.extend_from_slice(&digits::<16>(offset.cast_unsigned()));
+        }
+        String::from_utf8(ids).expect("ids are ASCII")
+    }
+}
+
 impl fmt::Display for OffsetId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_host(formatter, self.store_host.ip())?;
@@ -101,7 +118,9 @@ fn write_host(out: &mut impl Write, host: IpAddr) -> fmt::Result {
 
 /// As `{:08X}` and its like, which write leading zeros one at a time. Every message sent has twenty.
 fn write_digits<const DIGITS: usize>(out: &mut impl Write, number: u64) -> fmt::Result {
-    let digit = |at: usize| b"0123456789ABCDEF"[(number >> (4 * (DIGITS - 1 - at))) as usize & 15];
-    let digits: [u8; DIGITS] = std::array::from_fn(digit);
-    out.write_str(str::from_utf8(&digits).map_err(|_| fmt::Error)?)
+    out.write_str(str::from_utf8(&digits::<DIGITS>(number)).map_err(|_| fmt::Error)?)
+}
+
+fn digits<const DIGITS: usize>(number: u64) -> [u8; DIGITS] {
+    std::array::from_fn(|at| b"0123456789ABCDEF"[(number >> (4 * (DIGITS - 1 - at))) as usize & 15])
 }

@@ -93,6 +93,13 @@ impl Properties {
         Ok(Self { text })
     }
 
+    /// The names and values in an unparsed text, with any duplicates. A piece that lacks either yields `None`.
+    pub fn pairs(text: &str) -> impl Iterator<Item = Option<(&str, &str)>> {
+        text.split_terminator(VALUE_END).map(|piece| {
+            piece.split_once(NAME_END).filter(|(name, value)| !name.is_empty() && !value.is_empty())
+        })
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.text.split_terminator(VALUE_END).filter_map(|piece| piece.split_once(NAME_END))
     }

@@ -17,8 +17,8 @@ pub(super) mod watchers;
 
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
-use ledgermq_edge::record_batches::{Bounds, RecordRequest, RecordResponse};
+use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, NotExecuted, Refused};
+use ledgermq_edge::record_batches::{BatchRejection, Bounds, RecordRequest, RecordResponse};
 use ledgermq_state::{QueueBounds, TopicView};
 
 use super::hosted_group::{Ended, HostedGroup};
@@ -55,6 +55,16 @@ pub(super) fn name_of(request: &RecordRequest) -> &'static str {
         RecordRequest::Seek { .. } => "seek",
         RecordRequest::Latest { .. } => "get_latest",
     }
+}
+
+/// Returns the rejection if the request is a packed send that was rejected.
+pub(super) fn packed_rejection<'r>(
+    request: &GroupRequest,
+    result: &'r Result<GroupResponse, NotExecuted>,
+) -> Option<&'r BatchRejection> {
+    let GroupRequest::Records(RecordRequest::Append(batches)) = request else { return None };
+    let Ok(GroupResponse::Records(RecordResponse::Appended(results))) = result else { return None };
+    batches.first()?.packed.as_ref().and(results.first()?.as_ref().err())
 }
 
 fn no_such_queue(topic: &TopicView, queue: QueueId) -> Refused {
