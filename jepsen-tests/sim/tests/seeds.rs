@@ -106,6 +106,7 @@ fn seeds_that_were_violated_pass() {
     let found = [
         (7_000_052, "a deposed leader refused to give up a message that it did not know"),
         (52_001_323, "a simulated node without power reported a read error"),
+        (7_000_138, "a snapshot whose removal failed stayed on the disk without its files"),
     ];
     for (seed, fault) in found {
         let violations = run_seed(seed, Options::default()).violations;

@@ -138,8 +138,10 @@ impl Schedule {
             true => snapshots.tell_kept(&*machine),
             false => Ok(()),
         };
-        self.offload.run(thin).await?;
-        self.store.release_before(edge).await.map_err(std::io::Error::other)
+        // A snapshot that cannot be removed must not keep the log from freeing space.
+        let thinned = self.offload.run(thin).await;
+        self.store.release_before(edge).await.map_err(std::io::Error::other)?;
+        thinned
     }
 
     /// The files that the snapshot names are only opened: they can be as large as the whole index.

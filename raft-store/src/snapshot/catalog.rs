@@ -147,6 +147,8 @@ pub(crate) struct SnapshotCatalog {
     cluster: u64,
     kept_max: usize,
     finished: Mutex<BTreeMap<LogIndex, SnapshotFile>>,
+    /// Dropped from `finished`, but not yet durably removed from the disk.
+    unremoved: Mutex<Vec<SnapshotFile>>,
     unfinished_made: AtomicU64,
     /// Why a snapshot that may be intact is missing from `finished`.
     unread: Option<io::Error>,
@@ -169,6 +171,7 @@ impl SnapshotCatalog {
             cluster,
             kept_max: kept_max.max(2),
             finished: Mutex::new(BTreeMap::new()),
+            unremoved: Mutex::default(),
             unfinished_made: AtomicU64::new(0),
             unread: None,
         };
@@ -376,11 +379,13 @@ impl SnapshotCatalog {
     /// newest and those the pointer may move to (`permitted`) always stay: openraft purges when no
     /// replication reads the log, which may be long after it was asked to, and a pointer without its
     /// snapshot gives a replica that starts there a newer one, without bytes its state refers to.
-    /// Says whether some went.
+    /// Returns whether any were removed. After an error, the next call retries the removals.
     pub(crate) fn thin(&self, purged: Option<LogIndex>, permitted: &[LogIndex]) -> io::Result<bool> {
-        let mut dropped = Vec::new();
+        let mut dropped = self.unremoved.lock();
         {
             let mut finished = self.finished.lock();
+            // A snapshot that was written again has the same file name.
+            dropped.retain(|snapshot| !finished.contains_key(&snapshot.index()));
             let newest = finished.last_key_value().map(|(index, _)| *index);
             let kept_from =
                 finished.range(purged.unwrap_or_default()..).next().map(|(index, _)| *index).or(newest);
@@ -403,13 +408,20 @@ impl SnapshotCatalog {
             }
         }
         let some_went = !dropped.is_empty();
-        for snapshot in dropped {
-            self.disk.remove(&snapshot.path)?;
+        for snapshot in dropped.iter() {
+            match self.disk.remove(&snapshot.path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    let path = snapshot.path.display();
+                    return Err(io::Error::new(error.kind(), format!("cannot remove {path}: {error}")));
+                }
+                _ => {}
+            }
         }
         if some_went {
             // The machine deletes the files they named. After a power cut they must not be back without them.
             self.disk.sync_directory(&self.directory)?;
         }
+        dropped.clear();
         Ok(some_went)
     }
 

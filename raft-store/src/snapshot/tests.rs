@@ -72,6 +72,30 @@ fn the_snapshots_that_a_start_found_are_those_that_a_power_cut_leaves() {
 }
 
 #[test]
+fn thinning_is_completed_after_a_disk_error() {
+    // Two removals, and the sync of the directory.
+    for failing in 0..3 {
+        let disk = crate::io::SimulatedDisk::new(1);
+        let open = || {
+            SnapshotCatalog::open(Arc::new(disk.clone()), "/snapshots".into(), GroupId(3), 99, 3)
+                .expect("opens")
+        };
+        let catalog = open();
+        for index in [10, 20, 30] {
+            catalog.write(head(index), &mut Cursor::new(b"state")).expect("written");
+        }
+        let thin = || catalog.thin(Some(LogIndex(30)), &[]);
+        disk.fail_at(disk.operations() + failing, std::io::ErrorKind::Other);
+        thin().expect_err("the disk fails");
+        assert!(thin().expect("retried"), "operation {failing} was not retried");
+        assert!(!thin().expect("nothing is left to remove"));
+        disk.cut_power_losing_all();
+        let found: Vec<_> = open().newest_first().iter().map(SnapshotFile::index).collect();
+        assert_eq!(found, [LogIndex(30)], "operation {failing}");
+    }
+}
+
+#[test]
 fn a_snapshot_of_another_cluster_or_group_is_not_used() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     catalog(directory.path()).write(head(5), &mut Cursor::new(body(10))).expect("written");
