@@ -492,7 +492,7 @@ impl<'a> Poll<'a> {
     ) -> Result<Vec<Granted>, Ended> {
         let (answer, answered) = oneshot::channel();
         let of = self.of();
-        shared_entries::submit(self.hosted, &command, move |hosted, result| {
+        shared_entries::submit_lease(self.hosted, &command, move |hosted, result| {
             // What is planned and was not granted may be planned for others from here on.
             if matches!(&result, Ok(Answer::Leased(granted)) if granted.len() == wanted) {
                 settle();

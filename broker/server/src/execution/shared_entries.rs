@@ -7,13 +7,16 @@
 //! | Condition | Result |
 //! |---|---|
 //! | a command is alone, or the feature level is too low | it is an entry of its own |
+//! | a lease finds no other command in progress | it is proposed at once, ahead of the response to the send that woke its poll |
 //! | apply rejects one command | the others are not affected |
 //! | the proposal fails | every command of the entry gets that error |
 //! | the caller has gone | the command is still proposed, and its completion runs |
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use ledgermq_common::features;
 use ledgermq_edge::group_call::NotExecuted;
@@ -29,11 +32,15 @@ const ENTRY_BYTES_MAX: usize = 32 * 1024;
 /// It is given the group instead of owning it, because the group owns the completions that wait.
 type Completion = Box<dyn FnOnce(&Arc<HostedGroup>, Result<Answer, Ended>) + Send>;
 
-/// The commands that are not proposed yet.
 #[derive(Default)]
-pub(super) struct SharedEntries(Mutex<Vec<(Bytes, Completion)>>);
+pub(super) struct SharedEntries {
+    /// The commands that are not proposed yet.
+    waiting: Mutex<Vec<(Bytes, Completion)>>,
+    /// The number of commands that have no result yet, whether they are proposed or not.
+    in_progress: AtomicUsize,
+}
 
-/// Proposes a lease, an acknowledgement or a change of an invisible time.
+/// Proposes an acknowledgement or a change of an invisible time.
 pub(super) async fn propose(hosted: &Arc<HostedGroup>, command: &Command) -> Result<Answer, Ended> {
     propose_encoded(hosted, command.encode(hosted.now())).await
 }
@@ -46,13 +53,22 @@ pub(super) async fn propose_encoded(hosted: &Arc<HostedGroup>, command: Bytes) -
     result.await.map_err(|_| NotExecuted::Stopping)?
 }
 
-/// Like [`propose`], for a result that must be handled even if the caller has gone.
-pub(super) fn submit(
+/// Proposes a lease. `complete` runs even if the caller has gone, and may run before this function returns.
+pub(super) fn submit_lease(
     hosted: &Arc<HostedGroup>,
     command: &Command,
     complete: impl FnOnce(&Arc<HostedGroup>, Result<Answer, Ended>) + Send + 'static,
 ) {
-    enqueue(hosted, command.encode(hosted.now()), complete);
+    let (command, in_progress) = (command.encode(hosted.now()), &hosted.shared_entries.in_progress);
+    if in_progress.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+        return enqueue(hosted, command, complete);
+    }
+    let (hosted, complete): (_, Completion) = (Arc::clone(hosted), Box::new(complete));
+    let mut proposal = Box::pin(async move { propose_entry(&hosted, vec![command], vec![complete]).await });
+    // The first poll queues the command for Raft. A new task would do that only after all runnable tasks.
+    if proposal.as_mut().now_or_never().is_none() {
+        tokio::spawn(proposal);
+    }
 }
 
 fn enqueue(
@@ -61,8 +77,9 @@ fn enqueue(
     complete: impl FnOnce(&Arc<HostedGroup>, Result<Answer, Ended>) + Send + 'static,
 ) {
     let step: (Bytes, Completion) = (command, Box::new(complete));
+    hosted.shared_entries.in_progress.fetch_add(1, Ordering::Relaxed);
     let is_first = {
-        let mut waiting = hosted.shared_entries.0.lock();
+        let mut waiting = hosted.shared_entries.waiting.lock();
         waiting.push(step);
         waiting.len() == 1
     };
@@ -73,7 +90,7 @@ fn enqueue(
 
 async fn propose_waiting(hosted: Arc<HostedGroup>) {
     tokio::task::yield_now().await;
-    let waiting = std::mem::take(&mut *hosted.shared_entries.0.lock());
+    let waiting = std::mem::take(&mut *hosted.shared_entries.waiting.lock());
     let may_share = hosted.state.feature_level() >= features::SHARED_DELIVERY_ENTRIES;
     let (mut entries, mut entry_bytes) = (Vec::<(Vec<Bytes>, Vec<Completion>)>::new(), 0);
     for (command, completion) in waiting {
@@ -103,6 +120,7 @@ async fn propose_entry(hosted: &Arc<HostedGroup>, commands: Vec<Bytes>, completi
             Err(ended) => Err(ended),
         },
     };
+    hosted.shared_entries.in_progress.fetch_sub(completions.len(), Ordering::Relaxed);
     match answers {
         Ok(answers) => {
             assert_eq!(answers.len(), completions.len(), "apply answers once for each step");
