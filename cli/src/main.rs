@@ -5,6 +5,22 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Makes the allocator return free memory to the kernel after ten seconds, unless `MIMALLOC_PURGE_DELAY` is set.
+///
+/// With its default of one second, a loaded broker keeps releasing the buffers of large batches and faulting them in
+/// again.
+fn delay_memory_purging() {
+    use std::ffi::{c_int, c_long};
+    /// `mi_option_purge_delay` of `mimalloc.h`, for which the Rust bindings have no constant.
+    const PURGE_DELAY_OPTION: c_int = 15;
+    const PURGE_DELAY_MS: c_long = 10_000;
+    unsafe extern "C" {
+        fn mi_option_set_default(option: c_int, value: c_long);
+    }
+    // SAFETY: the call only stores a number in the allocator's options, and no other thread runs yet.
+    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
+}
+
 /// Restricts a statically linked glibc to its built-in sources of host names, `/etc/hosts` and DNS.
 ///
 /// For any other source in `/etc/nsswitch.conf`, such as `resolve` or `myhostname`, it would load that module and
@@ -23,6 +39,7 @@ fn use_built_in_resolvers() {
 }
 
 fn main() -> ExitCode {
+    delay_memory_purging();
     use_built_in_resolvers();
     ledgermq::run(std::env::args_os())
 }
