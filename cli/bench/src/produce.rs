@@ -120,6 +120,16 @@ impl Sender {
     }
 }
 
+trait Requester: Clone + Send + 'static {
+    fn request(&self) -> impl Future<Output = anyhow::Result<()>> + Send;
+}
+
+impl Requester for Sender {
+    fn request(&self) -> impl Future<Output = anyhow::Result<()>> + Send {
+        self.send()
+    }
+}
+
 /// The results of all tasks. A histogram has hundreds of KiB, so one for each task would not fit in the processor's
 /// cache.
 struct Results {
@@ -134,27 +144,42 @@ pub async fn run(
     at_start: impl FnOnce(),
     at_end: impl FnOnce(),
 ) -> anyhow::Result<ProduceReport> {
+    let mut senders = Vec::new();
+    for _ in 0..spec.producers {
+        senders.push(Sender::connect(spec).await?);
+    }
+    let report = measure(spec, &senders, at_start, at_end).await;
+    for sender in senders {
+        sender.close().await;
+    }
+    report
+}
+
+/// Counts the requests that complete during the measurement, whenever they began. Counting only those that also begin
+/// in it would understate the rate of a broker with high latency.
+async fn measure(
+    spec: &ProduceSpec,
+    senders: &[impl Requester],
+    at_start: impl FnOnce(),
+    at_end: impl FnOnce(),
+) -> anyhow::Result<ProduceReport> {
     let counting = Arc::new(AtomicBool::new(false));
     let stop = Arc::new(AtomicBool::new(false));
     let results = Arc::new(Mutex::new(Results { latencies: LatencyRecorder::new()?, failed: 0 }));
     let mut tasks = JoinSet::new();
-    let mut senders = Vec::new();
-    for _ in 0..spec.producers {
-        let sender = Sender::connect(spec).await?;
+    for sender in senders {
         for _ in 0..spec.in_flight {
             let (sender, counting, stop) = (sender.clone(), counting.clone(), stop.clone());
             let results = Arc::clone(&results);
             tasks.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    let counted = counting.load(Ordering::Relaxed);
                     let begun = Instant::now();
-                    let outcome = sender.send().await;
+                    let outcome = sender.request().await;
                     if outcome.is_err() {
                         // One that fails at once would keep this thread for ever.
                         tokio::task::yield_now().await;
                     }
-                    // A request that straddles the end of the counted time is left out.
-                    if !counted || !counting.load(Ordering::Relaxed) {
+                    if !counting.load(Ordering::Relaxed) {
                         continue;
                     }
                     let mut results = results.lock();
@@ -170,7 +195,6 @@ pub async fn run(
                 }
             });
         }
-        senders.push(sender);
     }
     tokio::time::sleep(spec.warm_up).await;
     at_start();
@@ -184,10 +208,12 @@ pub async fn run(
     while let Some(ended) = tasks.join_next().await {
         ended.context("a producer task ended early")?;
     }
-    for sender in senders {
-        sender.close().await;
-    }
     let Results { latencies, failed } = &*results.lock();
+    if latencies.count() + failed == 0 {
+        tracing::warn!(
+            "no request completed in {seconds:.1} s, so the rate is reported as 0; raise --duration"
+        );
+    }
     let messages = latencies.count() * spec.batch as u64;
     let messages_per_second = messages as f64 / seconds;
     Ok(ProduceReport {
@@ -198,4 +224,37 @@ pub async fn run(
         payload_bytes_per_second: messages_per_second * spec.message_size_bytes as f64,
         latency: latencies.summary(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Requester for Duration {
+        async fn request(&self) -> anyhow::Result<()> {
+            tokio::time::sleep(*self).await;
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn equal_throughput_is_reported_as_equal_whatever_the_latency() {
+        for in_flight in [1, 10, 20] {
+            let spec = ProduceSpec {
+                protocol: Protocol::Nats,
+                endpoint: String::new(),
+                options: ClientOptions::default(),
+                topic: String::new(),
+                message_size_bytes: 1,
+                in_flight,
+                producers: 1,
+                batch: 5,
+                warm_up: Duration::from_millis(1_050),
+                duration: Duration::from_secs(2),
+            };
+            let latency = Duration::from_millis(100 * in_flight as u64);
+            let report = measure(&spec, &[latency], || {}, || {}).await.unwrap();
+            assert_eq!(report.messages, 100, "at a latency of {latency:?}");
+        }
+    }
 }
