@@ -80,6 +80,7 @@ mod payload;
 mod producer;
 mod pull;
 mod retry;
+mod send_codec;
 mod send_order;
 mod session;
 mod stream;

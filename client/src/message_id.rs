@@ -48,8 +48,10 @@ impl MessageIdSource {
         let seconds = (self.clock.now().get() / 1000).saturating_sub(EPOCH_2021_SECONDS);
         let mut id = String::with_capacity(34);
         id.push_str(&self.prefix);
-        // Formatting into a String cannot fail.
-        let _ = write!(id, "{:016X}", seconds << 32 | u64::from(counter));
+        let number = seconds << 32 | u64::from(counter);
+        // `write!` takes several times as long.
+        let digit = |place: u32| char::from(b"0123456789ABCDEF"[(number >> (4 * place)) as usize & 15]);
+        id.extend((0..16).rev().map(digit));
         id
     }
 }

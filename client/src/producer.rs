@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ledgermq_common::clock::{Clock, SystemClock};
 use ledgermq_common::limits::{COMMAND_BYTES_MAX, SEND_BATCH_MESSAGES_MAX};
-use ledgermq_proto::fields;
-use ledgermq_proto::framing::framed_with;
+use ledgermq_proto::framing::{decode, framed_with};
 use ledgermq_proto::messaging::StoreBatchRequest;
 use ledgermq_proto::rocketmq as wire;
+use ledgermq_proto::{fields, send_fields};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
@@ -19,13 +19,14 @@ use crate::error::{BatchError, NoAnswerInTime, SendError};
 use crate::message::{Message, SendReceipt, timestamp};
 use crate::message_id::MessageIdSource;
 use crate::retry::{Budget, CallFailure, Verdict, call, judge, may_pass};
+use crate::send_codec::{PlainEncoder, read_offsets};
 use crate::send_order::{SendOrder, Turn};
 use crate::session::{Session, messaging};
 use crate::trace::{self, TraceContext};
 use crate::transport::Rpc;
 
-/// The number of the field `SendMessageRequest.messages`.
-const MESSAGES_FIELD: u64 = 1;
+/// For fewer messages, setting up a [`PlainEncoder`] costs more than it saves.
+const PLAIN_MESSAGES_MIN: usize = 4;
 /// The usual size of an encoded message without its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 160;
 
@@ -149,8 +150,16 @@ impl Producer {
         let (mut ids, mut ordered) = (Vec::with_capacity(count), Vec::new());
         // Each message is converted, encoded and dropped before the next, while it is in the processor's cache.
         let body = framed_with(bytes + count * MESSAGE_OVERHEAD_BYTES, |out| {
+            if let Some(mut encoder) = span.in_scope(|| self.plain_encoder(&messages, message_type)) {
+                for mut message in messages {
+                    let id = message.id.take().unwrap_or_else(|| self.ids.next_id());
+                    encoder.put(out, &message, &id);
+                    ids.push(id);
+                }
+                return;
+            }
             for mut message in messages.into_iter().map(span.in_scope(|| self.encoder(message_type))) {
-                fields::put_message(out, MESSAGES_FIELD, &message);
+                fields::put_message(out, send_fields::MESSAGES, &message);
                 let system = message.system_properties.get_or_insert_default();
                 ids.push(std::mem::take(&mut system.message_id));
                 if system.message_group.is_some() {
@@ -178,7 +187,16 @@ impl Producer {
     ) -> impl Future<Output = Result<(Vec<wire::SendResultEntry>, u32), CallFailure>> {
         call(&self.session.connections, budget, move |live, time| {
             let sent = live.call(Rpc::Send, self.session.headers(time), body.clone());
-            async move { Ok(judge_send(sent?.answer().await?, count)) }
+            async move {
+                let response = sent?.encoded_answer().await?;
+                // A single message may be a half message, whose sender needs the transaction id.
+                if count > 1
+                    && let Some(entries) = read_offsets(&response, count)
+                {
+                    return Ok(Verdict::Done(entries));
+                }
+                Ok(judge_send(decode(response)?, count))
+            }
         })
     }
 
@@ -232,6 +250,14 @@ impl Producer {
             }
             message
         }
+    }
+
+    fn plain_encoder(&self, messages: &[Message], message_type: wire::MessageType) -> Option<PlainEncoder> {
+        let is_suitable = messages.len() >= PLAIN_MESSAGES_MIN
+            && messages.iter().all(PlainEncoder::supports)
+            && TraceContext::current().is_none();
+        let template = || Message::new(&messages[0].topic, Bytes::new()).id("");
+        is_suitable.then(|| PlainEncoder::new(self.encoder(message_type)(template())))
     }
 
     /// Cancels a delayed message that is not yet due, by its [`SendReceipt::recall_handle`], and returns its

@@ -18,7 +18,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Request, Response, Uri};
 use http_body::{Body as _, Frame};
 use ledgermq_common::coalescing::coalescing;
-use ledgermq_proto::framing::Deframer;
+use ledgermq_proto::framing::{Deframer, decode};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
@@ -147,13 +147,28 @@ pub(crate) struct Call {
 
 impl Call {
     pub async fn answer<M: Message + Default>(self) -> Result<M, Status> {
+        decode(self.encoded_answer().await?)
+    }
+
+    pub async fn encoded_answer(self) -> Result<Bytes, Status> {
         let mut answer = None;
-        self.each(|message| answer = Some(message)).await?;
+        let keep = |encoded| {
+            answer = Some(encoded);
+            Ok(())
+        };
+        self.each_encoded(keep).await?;
         answer.ok_or_else(|| Status::internal("the call ended without a response"))
     }
 
     /// Reads the answers to their end, and returns the trailers.
     pub async fn each<M: Message + Default>(self, mut take: impl FnMut(M)) -> Result<HeaderMap, Status> {
+        self.each_encoded(|encoded| decode(encoded).map(&mut take)).await
+    }
+
+    async fn each_encoded(
+        self,
+        mut take: impl FnMut(Bytes) -> Result<(), Status>,
+    ) -> Result<HeaderMap, Status> {
         let mut body = {
             let response = self.response().await?;
             if let Some(outcome) = outcome(response.headers()) {
@@ -175,8 +190,8 @@ impl Call {
                     _ => break,
                 },
             }
-            while let Some(message) = deframer.message(ANSWER_BYTES_MAX)? {
-                take(message);
+            while let Some(message) = deframer.encoded(ANSWER_BYTES_MAX)? {
+                take(message)?;
             }
         }
         Err(Status::internal("the response is truncated"))

@@ -63,8 +63,7 @@ pub fn put(out: &mut Vec<u8>, number: u64, value: Value<'_>) {
             put_varint(out, value);
         }
         Value::Bytes(bytes) => {
-            put_varint(out, number << 3 | u64::from(LENGTH_DELIMITED));
-            put_varint(out, bytes.len() as u64);
+            put_prefix(out, number, bytes.len());
             out.extend_from_slice(bytes);
         }
     }
@@ -72,9 +71,15 @@ pub fn put(out: &mut Vec<u8>, number: u64, value: Value<'_>) {
 
 /// Appends a field that holds a message.
 pub fn put_message(out: &mut Vec<u8>, number: u64, message: &impl prost::Message) {
-    put_varint(out, number << 3 | u64::from(LENGTH_DELIMITED));
-    put_varint(out, message.encoded_len() as u64);
+    put_prefix(out, number, message.encoded_len());
     message.encode_raw(out);
+}
+
+/// Appends the start of a length-delimited field, whose `len` bytes must follow.
+#[inline]
+pub fn put_prefix(out: &mut Vec<u8>, number: u64, len: usize) {
+    put_varint(out, number << 3 | u64::from(LENGTH_DELIMITED));
+    put_varint(out, len as u64);
 }
 
 #[inline]

@@ -30,6 +30,7 @@ pub mod fields;
 pub mod framing;
 mod identity;
 pub mod peer;
+pub mod send_fields;
 
 /// Request header of the Rust SDK: a receive or pull that no leader answered fails, where other SDKs get an empty
 /// result. Its value is ignored.

@@ -18,39 +18,10 @@ use ledgermq_edge::record_batches::{NewBatch, Packer, PlainMessage};
 use ledgermq_proto::fields::{self, Value, fields};
 use ledgermq_proto::framing::framed_with;
 use ledgermq_proto::rocketmq::Resource;
+use ledgermq_proto::send_fields as field;
 use prost::Message as _;
 
 use crate::validate;
-
-/// Field numbers of `apache.rocketmq.v2`.
-mod field {
-    // SendMessageRequest
-    pub const MESSAGES: u64 = 1;
-    // Message
-    pub const TOPIC: u64 = 1;
-    pub const USER_PROPERTIES: u64 = 2;
-    pub const SYSTEM_PROPERTIES: u64 = 3;
-    pub const BODY: u64 = 4;
-    // An entry of a map
-    pub const KEY: u64 = 1;
-    pub const VALUE: u64 = 2;
-    // SystemProperties
-    pub const TAG: u64 = 1;
-    pub const KEYS: u64 = 2;
-    pub const MESSAGE_ID: u64 = 3;
-    pub const BODY_ENCODING: u64 = 5;
-    pub const MESSAGE_TYPE: u64 = 6;
-    pub const BORN_TIMESTAMP: u64 = 7;
-    pub const BORN_HOST: u64 = 8;
-    pub const QUEUE_ID: u64 = 13;
-    pub const TRACE_CONTEXT: u64 = 18;
-    // SendMessageResponse and SendResultEntry
-    pub const STATUS: u64 = 1;
-    pub const ENTRIES: u64 = 2;
-    pub const RESULT_MESSAGE_ID: u64 = 2;
-    pub const TRANSACTION_ID: u64 = 3;
-    pub const OFFSET: u64 = 4;
-}
 
 /// The size of a result besides its two ids, at most.
 const RESULT_OVERHEAD_BYTES: usize = 32;
