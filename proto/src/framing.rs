@@ -7,12 +7,11 @@
 //! | 4 | length, big endian |
 //! | … | the message |
 
-use bytes::{Buf, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use prost::Message;
 use tonic::Status;
 
-/// The flag and the length.
-pub const PREFIX_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 /// A body of one message.
 pub fn framed(message: &impl Message) -> Bytes {
@@ -32,38 +31,17 @@ pub fn framed_with(capacity: usize, write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 }
 
 /// Decodes a message, with the error of the generated code.
-pub fn decode<M: Message + Default>(encoded: impl Buf) -> Result<M, Status> {
+pub fn decode<M: Message + Default>(encoded: Bytes) -> Result<M, Status> {
     M::decode(encoded).map_err(|error| Status::internal(error.to_string()))
 }
 
 pub fn put(message: &impl Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
     out.reserve(PREFIX_BYTES + length);
-    put_prefix(length, out);
-    message.encode_raw(out);
-}
-
-/// Appends the prefix of a message of `length` bytes.
-pub fn put_prefix(length: usize, out: &mut Vec<u8>) {
     out.put_u8(0);
     // Every reader refuses the greatest length.
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-}
-
-/// Reads a prefix, which must have arrived, and returns the length of its message.
-pub fn take_prefix(unread: &mut impl Buf, bytes_max: usize) -> Result<usize, Status> {
-    let (flag, length) = (unread.get_u8(), unread.get_u32() as usize);
-    if flag != 0 {
-        return Err(Status::internal(format!(
-            "a gRPC message has the compression flag {flag}; send it uncompressed"
-        )));
-    }
-    if length > bytes_max {
-        return Err(Status::out_of_range(format!(
-            "gRPC message too large: {length} bytes, the limit is {bytes_max}; send less at once"
-        )));
-    }
-    Ok(length)
+    message.encode_raw(out);
 }
 
 /// Finds the messages in the pieces of a body. Its memory grows with what arrived, not with what was announced.
@@ -99,7 +77,17 @@ impl Deframer {
         if unread.len() < PREFIX_BYTES {
             return Ok(None);
         }
-        let length = take_prefix(&mut unread, bytes_max)?;
+        let (flag, length) = (unread.get_u8(), unread.get_u32() as usize);
+        if flag != 0 {
+            return Err(Status::internal(format!(
+                "a gRPC message has the compression flag {flag}; send it uncompressed"
+            )));
+        }
+        if length > bytes_max {
+            return Err(Status::out_of_range(format!(
+                "gRPC message too large: {length} bytes, the limit is {bytes_max}; send less at once"
+            )));
+        }
         if unread.len() < length {
             return Ok(None);
         }

@@ -28,8 +28,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Unread append bytes in flight to one follower, and what bounds them: the leader sends ahead
 /// until the window is full.
 pub(crate) const BULK_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// A follower does not copy a payload that arrives in one frame.
-pub(crate) const FRAME_BYTES_MAX: u32 = 4 * 1024 * 1024;
+pub(crate) const FRAME_BYTES_MAX: u32 = 1024 * 1024;
 const CONTROL_WINDOW_BYTES: u32 = 1024 * 1024;
 /// An attempt to connect that takes longer gets another one beside it: its first packet may have been lost.
 /// It is not cancelled, because TCP and TLS take three round trips and the peer may be far away.
@@ -45,7 +44,7 @@ pub(crate) type Client = RaftPeerClient<Channel>;
 #[derive(Debug, Clone)]
 pub(crate) struct PeerLinks {
     pub(crate) control: Client,
-    pub(crate) bulk: Channel,
+    pub(crate) bulk: Client,
     pub(crate) snapshot: Client,
 }
 
@@ -91,7 +90,7 @@ impl Links {
         }
         let links = PeerLinks {
             control: self.client(addr, CONTROL_WINDOW_BYTES),
-            bulk: self.channel(addr, BULK_WINDOW_BYTES),
+            bulk: self.client(addr, BULK_WINDOW_BYTES),
             snapshot: self.client(addr, BULK_WINDOW_BYTES),
         };
         dialled.insert(node, (addr.to_owned(), links.clone()));
@@ -105,12 +104,6 @@ impl Links {
     }
 
     fn client(&self, addr: &str, window_bytes: u32) -> Client {
-        RaftPeerClient::new(self.channel(addr, window_bytes))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    fn channel(&self, addr: &str, window_bytes: u32) -> Channel {
         let connect = Arc::clone(&self.connect);
         let addr: Arc<str> = addr.into();
         let connector = tower::service_fn(move |_: Uri| {
@@ -118,14 +111,17 @@ impl Links {
             async move { dial(&*connect, &addr).await.map(TokioIo::new) }
         });
         // The name goes into `:authority` only; `connect` knows the address.
-        Endpoint::from_static("http://ledgermq-peer")
+        let channel = Endpoint::from_static("http://ledgermq-peer")
             .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(window_bytes)
             .max_frame_size(FRAME_BYTES_MAX)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(connector)
+            .connect_with_connector_lazy(connector);
+        RaftPeerClient::new(channel)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 

@@ -14,7 +14,6 @@
 //! | `state_machine` | openraft's state machine over [`crate::machine::StateMachine`] |
 //! | `wire` | between openraft's messages and `ledgermq.raft.v1` |
 //! | `links` | the connections to one peer: control, bulk, snapshot |
-//! | `append_stream` | the requests of an append stream, without copying large payloads |
 //! | `network` | openraft's network over the links |
 //! | `server` | the peer port's side, for all groups of a process |
 //! | `contact` | the leader lease: when the leader, or a majority, was last heard |
@@ -22,7 +21,6 @@
 //! | `history` | rejects votes and appends that would lose entries after a disk went back in time |
 //! | `suspicion` | a follower that lost its connection to the leader campaigns at once |
 
-mod append_stream;
 pub(crate) mod contact;
 pub(crate) mod election;
 pub(crate) mod history;

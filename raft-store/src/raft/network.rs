@@ -32,7 +32,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::append_stream;
 use super::contact::Contact;
 use super::history::History;
 use super::links::{Links, PeerLinks};
@@ -329,8 +328,7 @@ impl PeerClient {
                             ..wire::append_to_wire(request, is_first.then_some(to))
                         }
                     });
-                let call = append_stream::call(self.links.bulk.clone(), append_stream::body(outbound));
-                Some(within(Duration::from_millis(STALL_MS), call).await?)
+                Some(within(Duration::from_millis(STALL_MS), self.links.bulk.append(outbound)).await?)
             }
         };
         let acknowledged = Arc::clone(&self.acknowledged);

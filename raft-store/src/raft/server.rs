@@ -28,7 +28,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::append_stream::{Inbound, WithAppendBody};
 use super::contact::Contact;
 use super::election;
 use super::history::History;
@@ -157,12 +156,10 @@ impl PeerServer {
     }
 
     /// The service to add to the peer port's router.
-    pub fn service(&self) -> WithAppendBody<RaftPeerServer<PeerServer>> {
-        WithAppendBody(
-            RaftPeerServer::new(self.clone())
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
+    pub fn service(&self) -> RaftPeerServer<PeerServer> {
+        RaftPeerServer::new(self.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     fn port(&self, to: Option<proto::Addressee>) -> Result<Arc<GroupPort>, Status> {
@@ -287,7 +284,7 @@ impl RaftPeer for PeerServer {
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let server = self.clone();
-        let inbound = Inbound::of(&request)?;
+        let inbound = request.into_inner();
         // The headers of the answer go out before the first message comes in.
         let answers =
             futures_util::stream::once(async move { server.append_answers(inbound).await }).try_flatten();
@@ -357,7 +354,7 @@ impl RaftPeer for PeerServer {
 impl PeerServer {
     async fn append_answers(
         &self,
-        mut inbound: Inbound,
+        mut inbound: Streaming<proto::AppendRequest>,
     ) -> Result<AnswerStream<proto::AppendResponse>, Status> {
         let Some(mut first) = inbound.message().await? else {
             return Err(MalformedMessage { field: "an empty append stream" }.into());
@@ -386,7 +383,7 @@ impl PeerServer {
 /// The appends of a stream; it ends at the first thing that is not one, and so do the answers, upon
 /// which the leader opens another stream.
 fn appends(
-    inbound: Inbound,
+    inbound: Streaming<proto::AppendRequest>,
     port: Arc<GroupPort>,
 ) -> impl Stream<Item = AppendEntriesRequest<Consensus>> + Send {
     futures_util::stream::unfold((inbound, port), |(mut inbound, port)| async move {
