@@ -104,14 +104,15 @@ impl BatchBuilder {
         varint::put(out, header_count.into());
     }
 
-    /// Returns a batch without a producer. At least one record must have been pushed.
-    pub fn finish(self, codec: Codec) -> (Batch, Summary) {
+    /// Returns a batch without a producer. At least one record must have been pushed. The batch has another codec if
+    /// `codec` does not reproduce the records.
+    pub fn finish(self, mut codec: Codec) -> (Batch, Summary) {
         let Self { mut buffer, base_timestamp, last_offset_delta, mut summary } = self;
         assert!(summary.count > 0, "a batch has records");
         summary.content_bytes = buffer.len() - HEADER_BYTES;
         if codec != Codec::None {
             let mut compressed = vec![0; HEADER_BYTES];
-            codec.compress(&buffer[HEADER_BYTES..], &mut compressed);
+            codec = codec.compress_verified(&buffer[HEADER_BYTES..], &mut compressed);
             buffer = compressed;
         }
         let header = BatchHeader {

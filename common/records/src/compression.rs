@@ -62,8 +62,30 @@ impl Codec {
         if rest.is_empty() { Ok(()) } else { Err(self.damaged("bytes follow the end of the stream")) }
     }
 
-    /// Appends the compressed content to `out`.
-    pub(crate) fn compress(self, content: &[u8], out: &mut Vec<u8>) {
+    /// Appends the content to `out` in a form that was decoded again and compared, and returns the codec of that form.
+    /// It is another codec if this one's encoder fails, as ruzstd 0.9.1 does after a block that it stores raw.
+    pub(crate) fn compress_verified(self, content: &[u8], out: &mut Vec<u8>) -> Self {
+        let start = out.len();
+        for codec in [self, Self::Gzip] {
+            codec.compress(content, out);
+            if codec.decodes_to(&out[start..], content) {
+                return codec;
+            }
+            out.truncate(start);
+        }
+        out.extend_from_slice(content);
+        Self::None
+    }
+
+    fn decodes_to(self, compressed: &[u8], mut content: &[u8]) -> bool {
+        let decoded = self.decompress(compressed, content.len(), &mut |part| {
+            content = content.strip_prefix(part).ok_or_else(|| self.damaged("the content differs"))?;
+            Ok(())
+        });
+        decoded.is_ok() && content.is_empty()
+    }
+
+    fn compress(self, content: &[u8], out: &mut Vec<u8>) {
         const GROWS: &str = "writing to a Vec cannot fail";
         match self {
             Self::None => out.extend_from_slice(content),

@@ -360,3 +360,24 @@ fn a_message_becomes_a_record_without_gzip_and_hidden_properties() {
         record(None, Some(b"no gzip"), &[(names::BODY_ENCODING, b"gzip"), (names::ID, b"id")])
     );
 }
+
+/// Huffman coding gains so little in the first 128 KiB that ruzstd 0.9.1 stores that block raw. It then codes the
+/// next block with the table that it has not written.
+#[test]
+fn a_value_that_the_zstd_encoder_corrupts_is_not_lost() {
+    for seed in 0..4 {
+        let random = |at: usize| xxhash_rust::xxh3::xxh3_64_with_seed(&at.to_le_bytes(), seed) as usize;
+        let mut value: Vec<u8> = (0..255).cycle().take(255 * 514).collect();
+        for at in 1..value.len() {
+            value.swap(at, random(at) % (at + 1));
+        }
+        for (to, from) in [(70_000, 10_000), (90_000, 60_000), (100_000, 85_000), (105_000, 97_500)] {
+            value.copy_within(from..from + 5, to);
+        }
+        value.extend((0..60_000).map(|at| (random(at) % 255) as u8).chain(std::iter::repeat_n(0, 60_000)));
+        let sent = [record(Some(b"a"), Some(&value), &[])];
+        let (batch, mut read) = (build(&sent, Codec::Zstd).0, Vec::new());
+        batch.walk(|record| read.push(owned(record))).unwrap();
+        assert!(read == sent && batch.bytes().len() < value.len(), "seed {seed}");
+    }
+}
