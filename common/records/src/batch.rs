@@ -89,6 +89,24 @@ impl Batch {
         })
     }
 
+    /// Returns a batch without records. It occupies one offset, and moves a consumer past that offset.
+    pub fn empty() -> Self {
+        let header = BatchHeader {
+            base_offset: 0,
+            bytes: HEADER_BYTES,
+            codec: Codec::None,
+            is_log_append_time: false,
+            is_transactional: false,
+            is_control: false,
+            last_offset_delta: 0,
+            base_timestamp: -1,
+            max_timestamp: -1,
+            producer: Producer::NONE,
+            count: 0,
+        };
+        Self::sealed(header, vec![0; HEADER_BYTES])
+    }
+
     /// Returns whether the marker commits, or `None` if the batch is not a marker.
     pub fn marker_outcome(&self) -> Option<bool> {
         let mut is_commit = None;

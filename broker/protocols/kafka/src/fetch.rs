@@ -33,6 +33,8 @@ const STRAGGLER_WAIT: Duration = Duration::from_secs(2);
 /// Clients repeat a failed fetch at once, so it takes at least this long.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 const ZSTD_SINCE_VERSION: i16 = 10;
+/// kafka-python 2.0.2 fetches with version 4, and fails on a partition whose batches have no record.
+const FINAL_GAP_SINCE_VERSION: i16 = 5;
 
 type Results = Vec<Result<FetchedQueue, ErrorCode>>;
 
@@ -69,8 +71,9 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         bytes_max: bytes_max / reads.groups.len().max(1) as u32,
         read_committed: request.isolation_level == 1,
     };
-    let results = poll.run(reads, at_least_zero(request.min_bytes), began + wait).await;
-    if results.iter().any(Result::is_err) && bytes_of(results.iter()) == 0 {
+    let mut results = poll.run(reads, at_least_zero(request.min_bytes), began + wait).await;
+    let has_hidden_gap = call.version < FINAL_GAP_SINCE_VERSION && hide_final_gaps(&mut results);
+    if (has_hidden_gap || results.iter().any(Result::is_err)) && bytes_of(results.iter()) == 0 {
         sleep_until(began + wait.min(FAILURE_PAUSE)).await;
     }
 
@@ -89,6 +92,18 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         FetchableTopicResponse { partitions: partitions.collect(), topic: topic.topic }
     });
     FetchResponse { responses: responses.collect(), ..FetchResponse::default() }
+}
+
+/// Removes each batch without records that ends its partition; the next record moves the client past that gap.
+/// Returns whether there was one.
+fn hide_final_gaps(results: &mut Results) -> bool {
+    let mut has_hidden = false;
+    for FetchedQueue { bounds, batches, .. } in results.iter_mut().flatten() {
+        let gap = batches
+            .pop_if(|last| last.batch.header().count == 0 && last.base_offset.get() + 1 == bounds.end.get());
+        has_hidden |= gap.is_some();
+    }
+    has_hidden
 }
 
 struct Poll<'a> {

@@ -7,7 +7,7 @@
 //! | a batch record | its payload, as a slice of the log |
 //! | single records | one batch that is encoded from them |
 //! | a transaction's marker | a control batch |
-//! | only offsets without a message, from the requested one on | a control batch at the last of them, which moves the client past the gap |
+//! | only offsets without a message, from the requested one on | a batch without records at the last of them, which moves the client past the gap |
 //!
 //! A fetch returns only what is committed, so it needs a read barrier only before it reports an error.
 
@@ -19,7 +19,7 @@ use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::Refused;
 use ledgermq_edge::quotas::{Amount, Consumer, Grant};
 use ledgermq_edge::record_batches::{Bounds, Fetch, FetchQueue, FetchedBatch, FetchedQueue};
-use ledgermq_records::{Batch, BatchBuilder, Codec};
+use ledgermq_records::{Batch, BatchBuilder, Codec, HEADER_BYTES};
 use ledgermq_state::{Isolation, Span, SpanContent, SpanMarker, TopicId, TopicView};
 
 use super::queue_bounds;
@@ -44,6 +44,8 @@ struct Selection<'a> {
     is_out_of_range: bool,
     /// The first span of each record.
     spans: Vec<Span>,
+    /// The last offset that was examined, if none of them has a message.
+    gap: Option<u64>,
     bytes: u64,
     messages: u64,
     /// The queue has more, and a limit of the request excludes it.
@@ -205,11 +207,7 @@ impl<'a> Fetching<'a> {
         }
         selection.is_cut = at < end;
         if selection.spans.is_empty() {
-            let content = SpanContent::Marker(SpanMarker { producer: 0, epoch: 0, is_commit: true });
-            let (physical, stored_at) = (Default::default(), self.hosted.now());
-            let gap =
-                Span { first: at - 1, count: 1, physical, record_bytes: 0, tag_code: 0, stored_at, content };
-            (selection.spans, selection.bytes) = (vec![gap], MARKER_BYTES.into());
+            (selection.gap, selection.bytes) = (Some(at - 1), HEADER_BYTES as u64);
         }
     }
 
@@ -220,7 +218,7 @@ impl<'a> Fetching<'a> {
         selection: Selection<'_>,
         total: &mut u64,
     ) -> Result<FetchedQueue, Refused> {
-        let Selection { topic, bounds, is_out_of_range, spans, grant, .. } = selection;
+        let Selection { topic, bounds, is_out_of_range, spans, gap, grant, .. } = selection;
         let (budget, mut output) = (self.budget(queue, *total), Output::default());
         for span in &spans {
             // The message of a reference, or a body without its encoding, is larger than its index entry says.
@@ -234,6 +232,9 @@ impl<'a> Fetching<'a> {
             }
         }
         output.finish_singles();
+        if let Some(last) = gap {
+            output.push(last, Batch::empty());
+        }
         let Output { batches, amount, .. } = output;
         *total += amount.bytes;
         if amount.messages > 0 {
