@@ -113,6 +113,9 @@ impl Edge {
                     Box::pin(self.place_batch_by_key(context, &batch.topics, messages, target)).await?;
                 continue;
             }
+            if is_keyed {
+                Box::pin(self.check_tombstones_of_batch(context, &chosen, &batch.messages)).await?;
+            }
             let mut attempts: Vec<Attempt> =
                 asked_first.iter().map(|group| batch.attempt(group, &[])).collect();
             for topic in attempts.iter_mut().flat_map(|attempt| &mut attempt.topics) {

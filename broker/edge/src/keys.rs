@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use ledgermq_common::headers::NULL_BODY_PROPERTY;
 use ledgermq_common::message::Message;
 use ledgermq_common::{GroupName, TopicName};
 use ledgermq_records::record_key;
@@ -19,6 +18,7 @@ use crate::edge::{Edge, wrong_response};
 use crate::group_call::{Code, Delivered, GroupRequest, GroupResponse, Refused, Stored};
 use crate::record_batches::RecordRequest;
 use crate::send_gate::Admitted;
+use crate::tombstones::is_tombstone;
 use crate::users::Intent;
 
 impl Edge {
@@ -33,7 +33,8 @@ impl Edge {
         key: Bytes,
     ) -> Result<Option<(GroupName, Delivered)>, Refused> {
         self.guard().authorize(context, [Intent::BrowseTopic(topic.as_str())])?;
-        let request = GroupRequest::Records(RecordRequest::Latest { topic: topic.clone(), key });
+        let request =
+            GroupRequest::Records(RecordRequest::Latest { topic: topic.clone(), key, of_each_queue: false });
         let asked = self.locate_every(context, topic).await?.into_iter().map(|hosted| {
             let request = &request;
             async move {
@@ -47,11 +48,7 @@ impl Edge {
         });
         let latest =
             try_join_all(asked).await?.into_iter().flatten().max_by_key(|(_, found)| found.stored_at);
-        Ok(latest.filter(|(_, found)| {
-            let properties = &found.message.properties;
-            !properties.is_body_null
-                && properties.user.get(NULL_BODY_PROPERTY).is_none_or(|value| value != "true")
-        }))
+        Ok(latest.filter(|(_, found)| !is_tombstone(&found.message)))
     }
 
     /// Sends to a compacted topic. The messages for one broker group are stored together or not at all.

@@ -95,6 +95,7 @@ mod send;
 pub mod send_gate;
 pub mod sessions;
 mod several_groups;
+mod tombstones;
 pub mod topic_config;
 mod topic_list;
 pub mod topics;

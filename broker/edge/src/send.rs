@@ -15,6 +15,7 @@ use crate::edge::Edge;
 use crate::group_call::{Code, GroupRequest, GroupResponse, Refused, SendRequest, Stored};
 use crate::record_batches::packing;
 use crate::send_gate::Admitted;
+use crate::tombstones::is_tombstone;
 use crate::validate::{self, Invalid};
 
 impl Edge {
@@ -115,6 +116,9 @@ impl Edge {
         generation: u32,
     ) -> Result<Option<Vec<Stored>>, Refused> {
         self.check_storable(context, group, messages).await?;
+        if generation != REPEATS_ONLY && messages.iter().any(is_tombstone) {
+            Box::pin(self.copy_tombstones(context, group, messages)).await?;
+        }
         let is_joined = admitted.len() > 1;
         let send =
             SendRequest { topic: topic.clone(), messages: Arc::clone(messages), generation, is_joined };

@@ -41,9 +41,11 @@ pub(super) fn write_request(request: &RecordRequest, now: Instant) -> pb::Record
             queues: seeks.iter().map(write_seek).collect(),
             read_committed: *read_committed,
         }),
-        RecordRequest::Latest { topic, key } => {
-            Request::Latest(request::Latest { topic: topic.as_str().to_owned(), key: key.clone() })
-        }
+        RecordRequest::Latest { topic, key, of_each_queue } => Request::Latest(request::Latest {
+            topic: topic.as_str().to_owned(),
+            key: key.clone(),
+            of_each_queue: *of_each_queue,
+        }),
     };
     pb::RecordRequest { request: Some(request) }
 }
@@ -70,7 +72,11 @@ pub(super) fn read_request(request: Request, now: Instant) -> Result<RecordReque
             seeks: seek.queues.iter().map(read_seek).collect::<Result<_, _>>()?,
             read_committed: seek.read_committed,
         },
-        Request::Latest(latest) => RecordRequest::Latest { topic: topic(&latest.topic)?, key: latest.key },
+        Request::Latest(latest) => RecordRequest::Latest {
+            topic: topic(&latest.topic)?,
+            key: latest.key,
+            of_each_queue: latest.of_each_queue,
+        },
     })
 }
 

@@ -45,6 +45,8 @@ pub enum RecordRequest {
     Latest {
         topic: TopicName,
         key: Bytes,
+        /// Instead, one message without its body for each queue in which the key has a value, committed or not.
+        of_each_queue: bool,
     },
 }
 

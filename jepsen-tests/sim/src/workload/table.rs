@@ -189,7 +189,8 @@ impl Owner {
 
     async fn read_key(&mut self) {
         let key = self.client.random.random_range(0..KEYS);
-        let request = RecordRequest::Latest { topic: self.topic.clone(), key: vec![key].into() };
+        let request =
+            RecordRequest::Latest { topic: self.topic.clone(), key: vec![key].into(), of_each_queue: false };
         let response = self.call(GroupRequest::Records(request)).await;
         let latest = self.sent.iter().rfind(|(of, _)| *of == key).and_then(|(_, value)| value.as_ref());
         let is_right = matches!(&response, GroupResponse::Pulled(pulled)

@@ -4,15 +4,19 @@
 //!    unless it has left its place.
 //! 2. If it has, or if there is none, all relocated records with the key are examined. Their order in the log says
 //!    nothing, so the latest store time and offset decide.
+//!
+//! A deletion needs the latest message in each queue, so its search continues until every queue is decided.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ledgermq_common::message::MessageType;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::group_call::{Code, Delivered, Pulled, Refused};
 use ledgermq_records::record_key;
-use ledgermq_state::{FoundRecord, IndexEntry, TopicView};
+use ledgermq_state::{FoundRecord, IndexEntry, StoredMessage, TopicView};
 use tokio::time::Instant;
 
 use crate::execution::delivery::{Delivery, delivered};
@@ -57,7 +61,38 @@ pub(super) async fn latest(hosted: &HostedGroup, name: &TopicName, key: &[u8]) -
         }
         lookup.pause().await?;
     };
-    let messages = message.map(|(Candidate { queue, offset, entry }, stored)| {
+    Ok(pulled(hosted, name, message))
+}
+
+/// Returns one message without its body for each queue in which the key has a value, or may get one by a commit.
+pub(super) async fn of_each_queue(
+    hosted: &HostedGroup,
+    name: &TopicName,
+    key: &[u8],
+) -> Result<Pulled, Refused> {
+    let topic = &hosted.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?;
+    let lookup = Lookup { hosted, topic, key, ends: Instant::now() + SEARCH_TIME_MAX };
+    loop {
+        let relocated = || hosted.state.retention_view().carried_records;
+        let (before, mut values) = (relocated(), BTreeMap::new());
+        for found in lookup.search_each_queue().await? {
+            if let Some(stored) = read_record(hosted, found.entry)?.filter(|of| !of.properties.is_body_null) {
+                values.insert(found.queue, (found, StoredMessage { body: Bytes::new(), ..stored }));
+            }
+        }
+        if relocated() == before {
+            return Ok(pulled(hosted, name, values.into_values()));
+        }
+        lookup.pause().await?;
+    }
+}
+
+fn pulled(
+    hosted: &HostedGroup,
+    name: &TopicName,
+    found: impl IntoIterator<Item = (Candidate, StoredMessage)>,
+) -> Pulled {
+    let messages = found.into_iter().map(|(Candidate { queue, offset, entry }, stored)| {
         let delivery = Delivery {
             topic: name,
             queue,
@@ -71,10 +106,46 @@ pub(super) async fn latest(hosted: &HostedGroup, name: &TopicName, key: &[u8]) -
         Delivered { physical: Some(entry.address()), ..delivered(stored, delivery) }
     });
     let none = QueueOffset(0);
-    Ok(Pulled { messages: Vec::from_iter(messages), next_offset: none, queue: none..none, was_reset: false })
+    Pulled { messages: messages.collect(), next_offset: none, queue: none..none, was_reset: false }
 }
 
 impl Lookup<'_> {
+    /// Returns the last committed message with the key in each queue, and those that are not committed yet.
+    async fn search_each_queue(&self) -> Result<Vec<Candidate>, Refused> {
+        let (state, topic) = (&self.hosted.state, self.topic.id);
+        let (mut committed, mut uncommitted) = (BTreeMap::<QueueId, Candidate>::new(), Vec::new());
+        let mut undecided: BTreeSet<_> = (0..self.topic.settings.queues).map(QueueId).collect();
+        for is_relocated in [false, true] {
+            let mut before = PhysicalOffset(u64::MAX);
+            while undecided.iter().any(|queue| is_relocated || !state.has_left_place(topic, *queue, before)) {
+                let records = state.search_record_key(topic, self.key, is_relocated, before, 256);
+                let Some(last) = records.last() else { break };
+                before = last.physical;
+                let loading = self.hosted.group.load(records.iter().map(|of| (of.physical, of.record_bytes)));
+                loading.await;
+                for record in records {
+                    self.pause().await?;
+                    let found = self.messages_in(record)?.filter(|(queue, _)| undecided.contains(queue));
+                    let Some((queue, addresses)) = found else { continue };
+                    let stable_end = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.stable_end);
+                    let place = addresses
+                        .iter()
+                        .find_map(|address| state.place_of_record(topic, queue, *address, None));
+                    let Some((offset, entry)) = place else { continue };
+                    if offset.get() >= stable_end {
+                        uncommitted.push(Candidate { queue, offset, entry });
+                    } else if committed.get(&queue).is_none_or(|known| known.offset < offset) {
+                        committed.insert(queue, Candidate { queue, offset, entry });
+                        if !is_relocated {
+                            undecided.remove(&queue);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(committed.into_values().chain(uncommitted).collect())
+    }
+
     async fn search(&self, is_relocated: bool) -> Result<Option<Candidate>, Refused> {
         let (state, topic) = (&self.hosted.state, self.topic.id);
         let (mut best, mut before, mut step) = (None::<Candidate>, PhysicalOffset(u64::MAX), 4);

@@ -34,7 +34,10 @@ pub(super) async fn execute(
         RecordRequest::Seek { seeks, read_committed } => {
             RecordResponse::Positions(seek::seek(hosted, seeks, *read_committed).await)
         }
-        RecordRequest::Latest { topic, key } => {
+        RecordRequest::Latest { topic, key, of_each_queue: true } => {
+            return Ok(GroupResponse::Pulled(latest::of_each_queue(hosted, topic, key).await?));
+        }
+        RecordRequest::Latest { topic, key, of_each_queue: false } => {
             return Ok(GroupResponse::Pulled(latest::latest(hosted, topic, key).await?));
         }
     }))

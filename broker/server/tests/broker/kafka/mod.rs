@@ -8,6 +8,7 @@ mod data;
 mod failover;
 mod groups;
 mod other_protocols;
+mod tombstones;
 mod transactions;
 
 use std::io::{Read as _, Write as _};
