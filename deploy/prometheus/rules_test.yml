@@ -27,6 +27,32 @@ tests:
         alertname: LedgerMQReplicaRolledBack
         exp_alerts: []
 
+  - name: a commit index and a replica that do not advance
+    interval: 5s
+    input_series:
+      - series: 'ledgermq_raft_stalled_seconds{group="group-1", index="commit", member="1"}'
+        values: "0+5x20"
+      - series: 'ledgermq_raft_stalled_seconds{group="group-1", index="matched", member="2"}'
+        values: "0+5x20"
+    alert_rule_test:
+      - eval_time: 5s
+        alertname: LedgerMQCommitStalled
+        exp_alerts: []
+      - eval_time: 10s
+        alertname: LedgerMQCommitStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, group: group-1}
+            exp_annotations:
+              summary: "broker group group-1 has a leader and commits nothing"
+              description: "Check the disks of the followers, and the network from the leader to them."
+      - eval_time: 80s
+        alertname: LedgerMQReplicaStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, group: group-1, member: "2"}
+            exp_annotations:
+              summary: "node 2 is behind in broker group group-1 and does not advance"
+              description: "Check that node's disk, its peer address, and the network from the leader to it."
+
   - name: a node that does not answer, and one that does
     interval: 5s
     input_series:

@@ -36,6 +36,7 @@ codes! {
     Problem, FINDINGS:
     NoLeader "no_leader",
     GroupUnavailable "group_unavailable",
+    CommitStalled "commit_stalled",
     DiskFull "disk_full",
     LogDiverged "log_diverged",
     HistoryConflict "history_conflict",
@@ -44,6 +45,7 @@ codes! {
     ReplicaClosed "replica_closed",
     ReplicaLearner "replica_learner",
     ReplicaLagging "replica_lagging",
+    ReplicaStalled "replica_stalled",
     ReplicaIncomplete "replica_incomplete",
     NodeDraining "node_draining",
     DiskNearlyFull "disk_nearly_full",
@@ -138,6 +140,7 @@ impl Problem {
         let severity = match self {
             Self::NoLeader
             | Self::GroupUnavailable
+            | Self::CommitStalled
             | Self::DiskFull
             | Self::LogDiverged
             | Self::HistoryConflict => Severity::Critical,

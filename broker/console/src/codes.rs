@@ -71,6 +71,14 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
                 "请检查该节点的磁盘延迟、CPU 负载和网络。"
             )
         }
+        Problem::ReplicaStalled => texts!(
+            "节点 {node} 上 {group} 的副本已落后且没有进展。",
+            "请检查该节点的磁盘、节点间地址，以及 Leader 到该节点的网络。"
+        ),
+        Problem::CommitStalled => texts!(
+            "节点 {node} 是 Broker 组 {group} 的 Leader，但无法提交日志，发送会失败。",
+            "请检查 Follower 的磁盘，以及 Leader 到 Follower 的网络。"
+        ),
         Problem::ReplicaIncomplete => texts!(
             "节点 {node} 上 {group} 的副本无法用于备份或同步新副本：{detail}。",
             "请在其他副本健康时执行 `ledgermq admin cluster rejoin {group} {node}`。"

@@ -108,8 +108,12 @@ impl Errand for Execution<'_> {
             identity: self.topology.identity(self.group).map(GroupIdentity::brief),
             ..wire::write_request(self.group, self.context, self.request)
         };
-        let call = self.links.call(&leader.peer_address, lane, written, |wait| self.paced(wait));
+        let call = self.links.call(leader, lane, written, |wait| self.paced(wait));
         let (reply, arrival) = call.await.map_err(Failed::Link)?;
-        wire::read_reply(reply, arrival).map_err(Failed::NotExecuted)
+        let response = wire::read_reply(reply, arrival);
+        if matches!(response, Err(NotExecuted::NotHosted | NotExecuted::Withheld { .. })) {
+            self.links.distrust(leader, lane);
+        }
+        response.map_err(Failed::NotExecuted)
     }
 }

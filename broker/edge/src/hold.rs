@@ -33,6 +33,7 @@ use tracing::debug;
 use crate::codes::CallFailed;
 use crate::context::CallContext;
 use crate::errand::{Errand, Execution, Failed};
+use crate::forward::Lane;
 use crate::forward::link::{LinkError, Links};
 use crate::group_call::{GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted};
 use crate::leaders::LeaderTable;
@@ -276,7 +277,7 @@ impl GroupCaller {
 
     /// Probes another node. Returns `None` if it is silent.
     pub(crate) async fn ask_for_leaders(&self, member: &MemberView) -> Option<LeadersResponse> {
-        timeout(ANSWERS_WITHIN, self.links.leaders(&member.peer_address)).await.ok()?.ok()
+        leaders_known_to(member, &self.links, &*self.topology).await
     }
 
     /// Whether a node is there. This node always counts as serving.
@@ -374,15 +375,14 @@ impl GroupCaller {
         }
         let (links, leaders, probing) = (self.links.clone(), self.leaders.clone(), self.probing.clone());
         let (here, identity) = (self.local.node(), self.topology.identity(&view.name));
-        let view = view.clone();
+        let (view, topology) = (view.clone(), self.topology.clone());
         tokio::spawn(async move {
             let asked = view
                 .members
                 .iter()
                 .filter(|member| Some(member.node) != suspect && Some(member.node) != here)
                 .map(async |member| {
-                    let asked = timeout(ANSWERS_WITHIN, links.leaders(&member.peer_address));
-                    let Ok(Ok(answer)) = asked.await else { return };
+                    let Some(answer) = leaders_known_to(member, &links, &*topology).await else { return };
                     for told in answer.leaders.into_iter().filter(|told| told.group == view.name.as_str()) {
                         if GroupIdentity::are_different(told.identity, identity) {
                             continue;
@@ -399,6 +399,24 @@ impl GroupCaller {
             }
         });
     }
+}
+
+async fn leaders_known_to(
+    member: &MemberView,
+    links: &Links,
+    topology: &dyn Topology,
+) -> Option<LeadersResponse> {
+    let response = timeout(ANSWERS_WITHIN, links.leaders(member)).await.ok()?.ok()?;
+    let Some(cluster) = topology.cluster() else { return Some(response) };
+    let shares_a_group = response.leaders.iter().any(|told| {
+        let group = cluster.groups.get(told.group.as_str());
+        group
+            .is_some_and(|group| !GroupIdentity::are_different(told.identity, topology.identity(&group.name)))
+    });
+    if !shares_a_group && !response.leaders.is_empty() {
+        links.distrust(member, Lane::Consume);
+    }
+    Some(response)
 }
 
 fn gave_up(

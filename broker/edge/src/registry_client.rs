@@ -17,7 +17,7 @@ use ledgermq_peers::Connect;
 use ledgermq_proto::registry::registry_client::RegistryClient as RegistryStub;
 use ledgermq_proto::registry::{GroupRoute, ListPosition, Member, RegisterRequest, RegisterResponse};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Request;
 use tonic::transport::Channel;
@@ -34,6 +34,9 @@ pub const NODE_PROOF: &str = "x-ledgermq-node-proof";
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// A nameserver has no id, so only a new connection ensures that a name has not led to another one.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(30);
+const TOPICS_MIN: usize = 32;
 
 /// What the leader of one group tells.
 #[derive(Debug, Clone)]
@@ -72,6 +75,8 @@ impl RegistryClient {
                 connect: connect.clone(),
                 guard: Arc::clone(guard),
                 channel: None,
+                dialled_at: Instant::now(),
+                topics_max: route_updates::TOPICS_MAX,
                 list: RemoteList::Unknown,
             };
             let (announcement, stop) = (announcement.clone(), stop.clone());
@@ -98,6 +103,9 @@ struct Announcer {
     /// Has the keys that sign the registrations.
     guard: Arc<Guard>,
     channel: Option<RegistryStub<Channel>>,
+    dialled_at: Instant,
+    /// Of one update. Each update that times out halves it, so that a slow link makes progress.
+    topics_max: usize,
     list: RemoteList,
 }
 
@@ -161,7 +169,8 @@ impl Announcer {
         let (mut request, mut has_more) = (request(told), false);
         match &self.list {
             RemoteList::At(position) => {
-                let (update, is_last) = route_updates::next(told.topics.as_ref(), position.as_ref());
+                let (update, is_last) =
+                    route_updates::next(told.topics.as_ref(), position.as_ref(), self.topics_max);
                 (request.update, has_more) = (Some(update), !is_last);
             }
             RemoteList::Whole(held) if *held != Some(version) => {
@@ -178,6 +187,7 @@ impl Announcer {
         if let Some(proof) = proof.and_then(|proof| proof.parse().ok()) {
             request.metadata_mut().insert(NODE_PROOF, proof);
         }
+        self.channel.take_if(|_| self.dialled_at.elapsed() >= REDIAL_INTERVAL);
         let response: RegisterResponse = timeout(REGISTER_TIMEOUT, async {
             let client = match &mut self.channel {
                 Some(client) => client,
@@ -185,6 +195,7 @@ impl Announcer {
                     let channel = open_channel(self.connect.clone(), &self.nameserver)
                         .await
                         .map_err(|error| error.to_string())?;
+                    self.dialled_at = Instant::now();
                     none.insert(RegistryStub::new(channel).max_encoding_message_size(REGISTER_BYTES_MAX))
                 }
             };
@@ -195,7 +206,12 @@ impl Announcer {
                 .map_err(|status| status.to_string())
         })
         .await
-        .map_err(|_| format!("no response within {} ms", REGISTER_TIMEOUT.as_millis()))??;
+        .map_err(|_| {
+            if sent_position.is_some() {
+                self.topics_max = TOPICS_MIN.max(self.topics_max / 2);
+            }
+            format!("no response within {} ms", REGISTER_TIMEOUT.as_millis())
+        })??;
         if !response.accepted {
             debug!(nameserver = self.nameserver, newer = response.term, "a newer leader is registered");
         }
@@ -207,6 +223,9 @@ impl Announcer {
             return Ok(response.accepted && !is_held && !with_topics);
         };
         let is_current = !has_more && sent_position.as_ref() == Some(&list.position);
+        if is_current {
+            self.topics_max = route_updates::TOPICS_MAX;
+        }
         self.list = RemoteList::At(list.position);
         Ok(response.accepted && !is_current)
     }

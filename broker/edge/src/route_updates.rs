@@ -19,7 +19,7 @@ use crate::group_call::TopicDescription;
 use crate::{placement, topic_config};
 
 /// The topics of a page, and the changes of an update.
-const TOPICS_MAX: usize = 2_048;
+pub(crate) const TOPICS_MAX: usize = 2_048;
 
 /// A log entry that changed a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,20 +45,24 @@ pub trait TopicRoutes: Debug + Send + Sync {
 }
 
 /// Returns the update for a list at `position`, and whether the list is current after it.
-pub(crate) fn next(routes: &dyn TopicRoutes, position: Option<&ListPosition>) -> (TopicUpdate, bool) {
+pub(crate) fn next(
+    routes: &dyn TopicRoutes,
+    position: Option<&ListPosition>,
+    topics_max: usize,
+) -> (TopicUpdate, bool) {
     let continued = position.and_then(|from| {
         let since = ListVersion { index: from.index, log_time_ms: from.log_time_ms };
-        Some((from, routes.changed_since(since, TOPICS_MAX)?))
+        Some((from, routes.changed_since(since, topics_max)?))
     });
     let (from, (version, names)) = match continued {
         Some((from, changes)) => (Some(from), changes),
         None => (None, (routes.version(), Vec::new())),
     };
     let page_after = from.map_or(Some(""), |from| from.listed_through.as_deref());
-    let page = page_after.map(|after| list(routes, after, TOPICS_MAX));
-    let full_page = page.as_ref().filter(|page| page.topics.len() == TOPICS_MAX);
+    let page = page_after.map(|after| list(routes, after, topics_max));
+    let full_page = page.as_ref().filter(|page| page.topics.len() == topics_max);
     let listed_through = full_page.and_then(|page| page.topics.last()).map(|last| last.name.clone());
-    let is_last = listed_through.is_none() && names.len() < TOPICS_MAX;
+    let is_last = listed_through.is_none() && names.len() < topics_max;
     let mut update = TopicUpdate {
         from: from.cloned(),
         to: Some(ListPosition { index: version.index, log_time_ms: version.log_time_ms, listed_through }),

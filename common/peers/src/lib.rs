@@ -25,6 +25,8 @@
 //! | `refusal` | why two nodes do not come together, in words |
 //! | `figures` | what is counted, and how often the same thing is said |
 //! | `connect` | a connection to another node, however it is made |
+//! | `progress` | whether bytes still move on a connection |
+//! | `rejections` | when a connection that may lead to the wrong node is replaced |
 //!
 //! | Failure | `permissive` | `enforcing` |
 //! |---|---|---|
@@ -39,7 +41,9 @@ mod connect;
 mod figures;
 pub mod files;
 mod identity;
+pub mod progress;
 mod refusal;
+mod rejections;
 mod secret;
 pub mod settings;
 mod tls;
@@ -47,6 +51,7 @@ mod tls;
 pub use connect::{ByteStream, Connect, TcpConnect};
 pub use figures::Family;
 pub use identity::PeerTlsError;
+pub use rejections::Rejections;
 pub use settings::{InvalidSetting, PeerTlsMode, PeerTlsSection};
 pub use tls::{PeerTls, Standing};
 

@@ -45,6 +45,8 @@ pub struct GroupStatus {
     pub last: Option<LogIndex>,
     pub flushed: Option<LogIndex>,
     pub committed: Option<LogIndex>,
+    /// The commit index that the leader last reported; it may be beyond this log.
+    pub leader_committed: Option<LogIndex>,
     pub applied: Option<LogIndex>,
     pub purged: Option<LogIndex>,
     pub snapshot: Option<LogIndex>,
@@ -83,6 +85,8 @@ pub(super) fn of(inner: &Inner) -> GroupStatus {
         let committed = metrics.local_committed.map(|id| LogIndex(id.index)).max(applied);
         (members, voters, members_at, is_changing_voters, committed)
     };
+    let leader_committed =
+        inner.raft.metrics().borrow_watched().cluster_committed.map(|id| LogIndex(id.index));
     GroupStatus {
         term: leadership.term,
         leader,
@@ -97,6 +101,7 @@ pub(super) fn of(inner: &Inner) -> GroupStatus {
         last,
         flushed: inner.store.flushed_upto().map(|id| id.index),
         committed,
+        leader_committed,
         applied,
         purged: inner.store.purged().map(|id| id.index),
         snapshot: inner.catalog.newest().map(|file| file.head.boundary.id.index),

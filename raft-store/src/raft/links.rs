@@ -6,20 +6,25 @@
 //! | bulk | appends | one HTTP/2 connection is one lock and one window |
 //! | snapshot | snapshots | megabytes at once |
 //!
-//! Each is dialled when it is first used and again after it broke, by the call that needs it.
+//! Each is dialled by the call that needs it: at first, after it broke, and after [`Rejections`].
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use hyper_util::rt::TokioIo;
-use ledgermq_peers::{ByteStream, Connect};
+use ledgermq_peers::progress::{Progress, endpoint};
+use ledgermq_peers::{ByteStream, Connect, Rejections};
 use ledgermq_proto::raft::raft_peer_client::RaftPeerClient;
 use parking_lot::Mutex;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::Channel;
+use tower::{Service, ServiceExt};
 
 use crate::group::Member;
 
@@ -34,18 +39,14 @@ const CONTROL_WINDOW_BYTES: u32 = 1024 * 1024;
 /// It is not cancelled, because TCP and TLS take three round trips and the peer may be far away.
 const REDIAL_AFTER: Duration = Duration::from_millis(500);
 const DIALS_MAX: usize = 6;
-/// A peer that vanished without closing its sockets is noticed by the election timeout; this frees
-/// the connection, so that the next call dials again.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) type Client = RaftPeerClient<Channel>;
+pub(crate) type Client = RaftPeerClient<Link>;
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct PeerLinks {
     pub(crate) control: Client,
-    pub(crate) bulk: Client,
-    pub(crate) snapshot: Client,
+    pub(crate) bulk: Link,
+    pub(crate) snapshot: Link,
 }
 
 /// The connections of one replica to its peers.
@@ -89,9 +90,9 @@ impl Links {
             return links.clone();
         }
         let links = PeerLinks {
-            control: self.client(addr, CONTROL_WINDOW_BYTES),
-            bulk: self.client(addr, BULK_WINDOW_BYTES),
-            snapshot: self.client(addr, BULK_WINDOW_BYTES),
+            control: self.link(addr, CONTROL_WINDOW_BYTES).client(),
+            bulk: self.link(addr, BULK_WINDOW_BYTES),
+            snapshot: self.link(addr, BULK_WINDOW_BYTES),
         };
         dialled.insert(node, (addr.to_owned(), links.clone()));
         links
@@ -103,25 +104,89 @@ impl Links {
         Some(self.to(node, &addr))
     }
 
-    fn client(&self, addr: &str, window_bytes: u32) -> Client {
-        let connect = Arc::clone(&self.connect);
-        let addr: Arc<str> = addr.into();
-        let connector = tower::service_fn(move |_: Uri| {
-            let (connect, addr) = (Arc::clone(&connect), Arc::clone(&addr));
-            async move { dial(&*connect, &addr).await.map(TokioIo::new) }
-        });
-        // The name goes into `:authority` only; `connect` knows the address.
-        let channel = Endpoint::from_static("http://ledgermq-peer")
-            .initial_stream_window_size(window_bytes)
-            .initial_connection_window_size(window_bytes)
-            .max_frame_size(FRAME_BYTES_MAX)
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(connector);
-        RaftPeerClient::new(channel)
+    fn link(&self, addr: &str, window_bytes: u32) -> Link {
+        Link {
+            connect: Arc::clone(&self.connect),
+            addr: addr.into(),
+            window_bytes,
+            progress: Progress::default(),
+            current: Arc::default(),
+        }
+    }
+}
+
+/// One connection to a peer at a time.
+#[derive(Clone)]
+pub(crate) struct Link {
+    connect: Arc<dyn Connect>,
+    addr: Arc<str>,
+    window_bytes: u32,
+    pub(crate) progress: Progress,
+    current: Arc<Mutex<Option<Connection>>>,
+}
+
+#[derive(Clone)]
+struct Connection {
+    channel: Channel,
+    rejections: Arc<Rejections>,
+}
+
+impl Link {
+    pub(crate) fn client(&self) -> Client {
+        RaftPeerClient::new(self.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// A stream ended with an error. The link itself sees only the headers of a response.
+    pub(crate) fn stream_failed(&self, status: &Status) {
+        if let Some(connection) = &*self.current.lock() {
+            // An error of the transport has a source, and the channel dials again by itself.
+            connection.rejections.record(std::error::Error::source(status).is_none());
+        }
+    }
+
+    fn connection(&self) -> Connection {
+        let mut current = self.current.lock();
+        current.take_if(|connection| connection.rejections.needs_new_connection());
+        current
+            .get_or_insert_with(|| Connection { channel: self.channel(), rejections: Arc::default() })
+            .clone()
+    }
+
+    fn channel(&self) -> Channel {
+        let (connect, addr) = (Arc::clone(&self.connect), Arc::clone(&self.addr));
+        let connector = self.progress.connector(move || {
+            let (connect, addr) = (Arc::clone(&connect), Arc::clone(&addr));
+            async move { dial(&*connect, &addr).await }
+        });
+        endpoint()
+            .initial_stream_window_size(self.window_bytes)
+            .initial_connection_window_size(self.window_bytes)
+            .max_frame_size(FRAME_BYTES_MAX)
+            .connect_with_connector_lazy(connector)
+    }
+}
+
+impl Service<http::Request<Body>> for Link {
+    type Response = http::Response<Body>;
+    type Error = tonic::transport::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Connection { channel, rejections } = self.connection();
+        Box::pin(async move {
+            let response = channel.oneshot(request).await?;
+            // A successful call has its status in the trailers.
+            rejections.record(
+                !response.status().is_success() || response.headers().contains_key(Status::GRPC_STATUS),
+            );
+            Ok(response)
+        })
     }
 }
 

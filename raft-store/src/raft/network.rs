@@ -6,8 +6,8 @@
 //! its lease when the heartbeat arrives; only its *answer* waits for the sync of what it accepted
 //! before.)
 //!
-//! Every call has a deadline. A stream has none as a whole: it fails when answers are owed and none
-//! came for [`STALL_MS`].
+//! Every call has a deadline. A stream has none as a whole: it fails when answers are owed and no
+//! bytes have moved for [`STALL`].
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -34,7 +34,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::contact::Contact;
 use super::history::History;
-use super::links::{Links, PeerLinks};
+use super::links::{Link, Links, PeerLinks};
 use super::pace::Pace;
 use super::predecessor::node_of;
 use super::state_machine::FinishedSnapshot;
@@ -47,15 +47,15 @@ use crate::room::PeerRooms;
 use crate::snapshot::{Outgoing, SnapshotFile};
 use crate::store::LogStore;
 
-/// Answers owed and none for so long: the stream is given up and opened again.
-const STALL_MS: u64 = 2_000;
+/// Answers owed and no progress for so long: the stream is given up and opened again.
+const STALL: Duration = Duration::from_secs(2);
 /// How long a commit index waits for entries to travel with.
 const BARE_COMMIT_WAIT: Duration = Duration::from_millis(10);
 /// Between two attempts to reach a peer that could not be reached.
 const BACKOFF_MS: u64 = 50;
 /// Pieces of a snapshot read ahead of the connection.
 const SNAPSHOT_PIECES_AHEAD: usize = 4;
-/// A snapshot is given up when the peer took no piece of it for so long.
+/// A snapshot is given up when the peer received nothing of it for so long.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
 
 type Error = RPCError<Consensus>;
@@ -307,7 +307,7 @@ impl PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<Consensus>> + Send + Unpin + 'static,
     {
-        let sent = Arc::new(AtomicU64::new(0));
+        let (link, sent) = (self.links.bulk.clone(), Arc::new(AtomicU64::new(0)));
         let (goes_on, is_over) = oneshot::channel();
         // openraft waits out its backoff when the first request is taken from it. Dialling before
         // would go round without a pause at a peer that refuses.
@@ -328,11 +328,14 @@ impl PeerClient {
                             ..wire::append_to_wire(request, is_first.then_some(to))
                         }
                     });
-                Some(within(Duration::from_millis(STALL_MS), self.links.bulk.append(outbound)).await?)
+                // The rest of an earlier stream may still be in transit.
+                let mut client = link.client();
+                let opened = link.progress.unless_stalled(STALL, client.append(outbound)).await;
+                Some(opened.ok_or_else(stalled)?.map_err(unreachable)?.into_inner())
             }
         };
         let acknowledged = Arc::clone(&self.acknowledged);
-        let answers = Answers { inbound, sent, received: 0, acknowledged, goes_on: Some(goes_on) };
+        let answers = Answers { link, inbound, sent, received: 0, acknowledged, goes_on: Some(goes_on) };
         let results = futures_util::stream::unfold(answers, |mut answers| async move {
             let next = answers.next().await?;
             Some((next, answers))
@@ -360,15 +363,16 @@ impl PeerClient {
             ballot: Some(wire::vote_to_wire(&vote)),
             file_bytes: source.file_bytes,
         };
+        let (mut client, progress) = (self.links.snapshot.client(), &self.links.snapshot.progress);
         let feed = async move {
             let mut next = Piece::Head(head);
             loop {
                 let piece = proto::SnapshotPiece { piece: Some(next) };
-                match tokio::time::timeout(SNAPSHOT_STALL, pieces.send(piece)).await {
-                    Ok(Ok(())) => {}
+                match progress.unless_stalled(SNAPSHOT_STALL, pieces.send(piece)).await {
+                    Some(Ok(())) => {}
                     // The call ended; its own result says why.
-                    Ok(Err(_)) => return Ok::<(), Error>(()),
-                    Err(_) => {
+                    Some(Err(_)) => return Ok::<(), Error>(()),
+                    None => {
                         return Err(
                             NetworkError::from_string("the peer stopped receiving the snapshot").into()
                         );
@@ -385,7 +389,7 @@ impl PeerClient {
                 next = Piece::Bytes(bytes);
             }
         };
-        let call = self.links.snapshot.install_snapshot(ReceiverStream::new(outbound));
+        let call = client.install_snapshot(ReceiverStream::new(outbound));
         let (fed, answered) = tokio::join!(feed, call);
         fed?;
         let response = answered.map_err(unreachable)?.into_inner();
@@ -483,6 +487,7 @@ where
 
 /// The answers on an append stream.
 struct Answers {
+    link: Link,
     inbound: Option<tonic::Streaming<proto::AppendResponse>>,
     sent: Arc<AtomicU64>,
     received: u64,
@@ -498,18 +503,19 @@ impl Answers {
         loop {
             let inbound = self.inbound.as_mut()?;
             let owed_before = self.sent.load(Ordering::Acquire) > self.received;
-            let waited = tokio::time::timeout(Duration::from_millis(STALL_MS), inbound.message()).await;
+            let waited = self.link.progress.unless_stalled(STALL, inbound.message()).await;
             let result = match waited {
-                Ok(Ok(Some(response))) => {
+                Some(Ok(Some(response))) => {
                     self.received += 1;
                     wire::append_response_from_wire(response).map_err(malformed)
                 }
-                Ok(Ok(None)) => return None,
-                Ok(Err(status)) => Err(unreachable(status)),
-                Err(_) if owed_before => {
-                    Err(NetworkError::from_string("no response to an append request").into())
+                Some(Ok(None)) => return None,
+                Some(Err(status)) => {
+                    self.link.stream_failed(&status);
+                    Err(unreachable(status))
                 }
-                Err(_) => continue,
+                None if owed_before => Err(stalled()),
+                None => continue,
             };
             if let Ok(Ok(Some(matched))) = &result {
                 *self.acknowledged.lock() = Some(entry_id(matched));
@@ -545,6 +551,10 @@ async fn within<T>(
 /// The peer cannot be spoken to; openraft waits [`BACKOFF_MS`] before it tries again.
 fn unreachable(status: tonic::Status) -> Error {
     Unreachable::new(&status).into()
+}
+
+fn stalled() -> Error {
+    NetworkError::from_string("no response to an append request").into()
 }
 
 fn malformed(error: wire::MalformedMessage) -> Error {

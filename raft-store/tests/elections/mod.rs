@@ -185,3 +185,37 @@ fn no_replica_reports_a_live_leader_while_that_leader_has_no_majority() {
         assert_eq!(live(), 5);
     });
 }
+
+#[test]
+fn an_entry_is_sent_once_over_a_link_that_needs_longer_than_every_timeout() {
+    simulate(FAST, async |world| {
+        let (leader, term) = world.write().await;
+        world.limit_links(50);
+        let proposal = world.groups[leader].propose::<Bytes>(vec![7; 750_000].into());
+        assert!(matches!(tokio::time::timeout(Duration::from_secs(17), proposal).await, Ok(Ok(_))));
+        assert_eq!(world.write().await, (leader, term));
+    });
+}
+
+#[test]
+fn a_name_that_led_to_another_node_is_resolved_again() {
+    simulate(FAST, async |world| {
+        let (leader, _) = world.write().await;
+        for moved in [vec![(leader + 1) % 3], vec![0, 1, 2]] {
+            moved.into_iter().for_each(|at| world.isolate(at));
+            let _ = tokio::time::timeout(
+                Duration::from_secs(1),
+                world.groups[leader].propose::<Bytes>("x".into()),
+            )
+            .await;
+            sleep(Duration::from_secs(10)).await;
+            world.shift_names(1);
+            world.heal();
+            sleep(Duration::from_secs(5)).await;
+            world.shift_names(0);
+            let applied = world.groups[world.write().await.0].status().applied;
+            sleep(Duration::from_secs(2)).await;
+            assert!(world.groups.iter().all(|group| group.status().applied >= applied));
+        }
+    });
+}

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_common::{GroupId, NodeId, Term};
+use ledgermq_peers::progress::Receipting;
 use ledgermq_peers::{ByteStream, Connect};
 use ledgermq_raft_store::io::SimulatedDisk;
 use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
@@ -37,6 +39,10 @@ struct Network {
     one_way: Duration,
     /// Their packets are held, and their connections stay open.
     isolated: watch::Sender<BTreeSet<usize>>,
+    /// Of each connection and direction, behind a buffer without a limit.
+    bytes_per_ms: AtomicUsize,
+    /// The name of a node resolves to the node that is this many places after it.
+    name_shift: AtomicUsize,
     killed: Vec<CancellationToken>,
     ports: Vec<mpsc::UnboundedSender<DuplexStream>>,
 }
@@ -70,6 +76,10 @@ impl Network {
         let deliver = async move {
             while let Some((at, bytes)) = in_flight.recv().await {
                 sleep_until(at).await;
+                let transfer_ms = bytes.len() / network.bytes_per_ms.load(Ordering::Relaxed);
+                if transfer_ms > 0 {
+                    sleep(Duration::from_millis(transfer_ms as u64)).await;
+                }
                 network.path(ends).await;
                 if to.write_all(&bytes).await.is_err() {
                     break;
@@ -88,6 +98,7 @@ impl Connect for Dialer {
     async fn connect(&self, address: &str) -> io::Result<Box<dyn ByteStream>> {
         let (network, from, to) = (&self.0, self.1, address.parse::<usize>().expect("the index of a node"));
         network.path([from, to]).await;
+        let to = (to + network.name_shift.load(Ordering::Relaxed)) % network.ports.len();
         sleep(2 * network.one_way).await;
         if network.killed[from].is_cancelled() || network.killed[to].is_cancelled() {
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -123,6 +134,8 @@ impl World {
         let network = Arc::new(Network {
             one_way: Duration::from_millis(setting.round_trip_ms / 2),
             isolated: watch::Sender::default(),
+            bytes_per_ms: AtomicUsize::new(usize::MAX),
+            name_shift: AtomicUsize::new(0),
             killed: (0..setting.nodes).map(|_| CancellationToken::new()).collect(),
             ports,
         });
@@ -160,7 +173,8 @@ impl World {
             let group = Group::open(config, Arc::new(Recorder::default()), environment).await.expect("opens");
             let server = PeerServer::new();
             server.add(&group);
-            let incoming = UnboundedReceiverStream::new(incoming).map(Ok::<_, io::Error>);
+            let incoming =
+                UnboundedReceiverStream::new(incoming).map(Receipting::new).map(Ok::<_, io::Error>);
             tokio::spawn(PeerServer::transport().add_service(server.service()).serve_with_incoming(incoming));
             groups.push(group);
         }
@@ -174,6 +188,14 @@ impl World {
 
     pub fn heal(&self) {
         self.network.isolated.send_modify(BTreeSet::clear);
+    }
+
+    pub fn limit_links(&self, bytes_per_ms: usize) {
+        self.network.bytes_per_ms.store(bytes_per_ms, Ordering::Relaxed);
+    }
+
+    pub fn shift_names(&self, places: usize) {
+        self.network.name_shift.store(places, Ordering::Relaxed);
     }
 
     pub fn kill(&self, at: usize) {

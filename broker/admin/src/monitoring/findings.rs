@@ -68,6 +68,14 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             format!("The replica of {group} on node {node} is {count} entries behind."),
             "Check the disk latency, CPU load and network of that node.".to_owned(),
         ),
+        Problem::ReplicaStalled => (
+            format!("The replica of {group} on node {node} is behind and does not advance."),
+            "Check that node's disk, its peer address, and the network from the leader to it.".to_owned(),
+        ),
+        Problem::CommitStalled => (
+            format!("Node {node} leads broker group {group} and cannot commit its entries, so sends fail."),
+            "Check the disks of its followers, and the network from the leader to them.".to_owned(),
+        ),
         Problem::ReplicaIncomplete => (
             format!("The replica of {group} on node {node} cannot serve a backup or a new replica: {detail}."),
             format!("While the other replicas are healthy, run `ledgermq admin cluster rejoin {group} {node}`."),

@@ -34,8 +34,10 @@ pub async fn check(cluster: &Cluster, request: wire::CheckHealthRequest) -> Resu
     let (status, peers, of_leaders) =
         join3(node.cluster_status(), node.peer_health(), survey.inspect(Kind::CheckHealth(true))).await;
     findings.extend(of_leaders?.into_iter().flat_map(|(_, part)| part.findings));
-    findings.extend(of_status(&status));
     findings.extend(of_peers(node.id(), peers));
+    let stalled: Vec<_> =
+        findings.extract_if(.., |finding| finding.code == Problem::ReplicaStalled.code()).collect();
+    findings.extend(of_status(&status, &stalled));
     let has_leader = |name: &str| status.groups.iter().any(|group| group.name == name && group.leader != 0);
     // The leader of an older release is reported by its node.
     for (group, error) in survey.failures.iter().filter(|(_, error)| error.kind != ErrorKind::Unsupported) {
@@ -84,8 +86,10 @@ fn report(findings: Vec<Finding>, checked_ms: u64) -> wire::HealthReport {
     }
 }
 
-fn of_status(status: &wire::ClusterStatusResponse) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = status.groups.iter().flat_map(of_group).collect();
+/// `stalled` has the replicas that a node reports as stalled. Those that are down or learners have another finding.
+fn of_status(status: &wire::ClusterStatusResponse, stalled: &[Finding]) -> Vec<Finding> {
+    let mut findings: Vec<Finding> =
+        status.groups.iter().flat_map(|group| of_group(group, stalled)).collect();
     let replicas =
         || status.groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.reachable);
     let newest = replicas().map(|replica| replica.knows_feature_level).max().unwrap_or(0);
@@ -111,7 +115,7 @@ fn of_status(status: &wire::ClusterStatusResponse) -> Vec<Finding> {
     findings
 }
 
-fn of_group(group: &Group) -> Vec<Finding> {
+fn of_group(group: &Group, stalled: &[Finding]) -> Vec<Finding> {
     let finding = |problem: Problem, node, count| Finding {
         group: group.name.clone(),
         node,
@@ -128,6 +132,8 @@ fn of_group(group: &Group) -> Vec<Finding> {
             findings.push(finding(Problem::ReplicaLearner, replica.node, lag));
         } else if lag > LAG_ENTRIES_MAX {
             findings.push(finding(Problem::ReplicaLagging, replica.node, lag));
+        } else if stalled.iter().any(|of| of.node == replica.node && of.group == group.name) {
+            findings.push(finding(Problem::ReplicaStalled, replica.node, lag));
         } else {
             healthy += 1;
         }
@@ -216,7 +222,7 @@ mod tests {
         };
         let nodes = group.replicas.iter().map(node).collect();
         let status = wire::ClusterStatusResponse { nodes, groups: vec![group], ..Default::default() };
-        let report = report(of_status(&status), 0);
+        let report = report(of_status(&status, &[]), 0);
         assert!(
             report.findings.iter().all(|finding| !finding.message.is_empty() && !finding.remedy.is_empty())
         );

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use ledgermq_peers::Connect;
+use ledgermq_common::NodeId;
+use ledgermq_peers::{Connect, Rejections};
 use ledgermq_proto::forward::forward_client::ForwardClient;
 use ledgermq_proto::forward::forward_frame::Content;
 use ledgermq_proto::forward::{
@@ -21,10 +22,11 @@ use tracing::debug;
 
 use super::channel::open_channel;
 use super::{
-    CONNECT_TIMEOUT, FRAME_BYTES_MAX, FRAMES_QUEUED_MAX, IN_FLIGHT_PER_LINK_MAX, Lane, RECONNECT_PAUSE,
-    batches, wire,
+    CONNECT_TIMEOUT, FRAME_BYTES_MAX, FRAMES_QUEUED_MAX, IN_FLIGHT_PER_LINK_MAX, Lane, NODE_HEADER,
+    RECONNECT_PAUSE, batches, wire,
 };
 use crate::arrival::{Arrival, Fate};
+use crate::topology::MemberView;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
@@ -51,25 +53,45 @@ impl Links {
     /// asks for word of it. `on_wait` is called if the peer says that a quota delays the request.
     pub async fn call(
         &self,
-        address: &str,
+        member: &MemberView,
         lane: Lane,
         request: impl FnOnce() -> ForwardRequest,
         on_wait: impl Fn(Duration),
     ) -> Result<(ForwardReply, Arrival), LinkError> {
-        let session = self.link(address, lane).session(&self.connect).await?;
+        let session = self.session(member, lane).await?;
         session.call(request, on_wait).await
     }
 
     /// Asks a peer who leads its groups.
-    pub async fn leaders(&self, address: &str) -> Result<LeadersResponse, LinkError> {
-        let session = self.link(address, Lane::Consume).session(&self.connect).await?;
+    pub async fn leaders(&self, member: &MemberView) -> Result<LeadersResponse, LinkError> {
+        let session = self.session(member, Lane::Consume).await?;
         session
             .client
             .clone()
             .leaders(LeadersRequest {})
             .await
             .map(tonic::Response::into_inner)
-            .map_err(|_| LinkError::Lost { address: address.to_owned() })
+            .map_err(|_| LinkError::Lost { address: member.peer_address.clone() })
+    }
+
+    /// The peer responded as a node of another cluster would. Its address will be dialled again.
+    pub(crate) fn distrust(&self, member: &MemberView, lane: Lane) {
+        // If the state is locked, the peer's next response leads here again.
+        if let Ok(state) = self.link(&member.peer_address, lane).state.try_lock()
+            && let Some(session) = &state.session
+        {
+            session.rejections.record(true);
+        }
+    }
+
+    async fn session(&self, member: &MemberView, lane: Lane) -> Result<Arc<Session>, LinkError> {
+        let session = self.link(&member.peer_address, lane).session(&self.connect).await?;
+        if let Some(other) = session.node.filter(|node| *node != member.node) {
+            session.rejections.record(true);
+            let reason = format!("its node.id is {other}, not {}", member.node);
+            return Err(LinkError::Connect { address: member.peer_address.clone(), reason });
+        }
+        Ok(session)
     }
 
     fn link(&self, address: &str, lane: Lane) -> Arc<Link> {
@@ -98,6 +120,7 @@ impl Link {
         let mut state = Arc::clone(&self.state).lock_owned().await;
         if let Some(session) = &state.session
             && !session.ended.load(Ordering::Acquire)
+            && !session.rejections.needs_new_connection()
         {
             return Ok(session.clone());
         }
@@ -133,9 +156,11 @@ enum Event {
     Paced(Duration, oneshot::Receiver<Event>),
 }
 
-/// One open Exchange.
+/// One open Exchange. After it was replaced, it ends with its last call.
 struct Session {
     address: String,
+    node: Option<NodeId>,
+    rejections: Rejections,
     client: ForwardClient<Channel>,
     frames: mpsc::Sender<ForwardFrame>,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Event>>>,
@@ -157,26 +182,28 @@ impl Session {
                 .clone()
                 .exchange(batches(queued))
                 .await
-                .map_err(|status| failed(status.to_string()))?
-                .into_inner();
+                .map_err(|status| failed(status.to_string()))?;
             Ok((client, replies))
         };
-        let (client, mut replies) =
-            tokio::time::timeout(CONNECT_TIMEOUT, open).await.unwrap_or_else(|_| {
-                Err(failed(format!("no response within {} ms", CONNECT_TIMEOUT.as_millis())))
-            })?;
+        let (client, replies) = tokio::time::timeout(CONNECT_TIMEOUT, open).await.unwrap_or_else(|_| {
+            Err(failed(format!("no response within {} ms", CONNECT_TIMEOUT.as_millis())))
+        })?;
 
+        let node = replies.metadata().get(NODE_HEADER).and_then(|id| id.to_str().ok()?.parse().ok());
         let session = Arc::new(Self {
             address: address.to_owned(),
+            node: node.map(NodeId),
+            rejections: Rejections::default(),
             client,
             frames,
             waiting: Mutex::new(HashMap::new()),
             next_correlation: AtomicU64::new(1),
             ended: AtomicBool::new(false),
         });
-        let reader = session.clone();
+        let (reader, mut replies) = (Arc::downgrade(&session), replies.into_inner());
         tokio::spawn(async move {
             while let Some(Ok(batch)) = replies.next().await {
+                let Some(reader) = reader.upgrade() else { return };
                 for frame in batch.frames {
                     let reply = match frame.content {
                         Some(Content::Reply(reply)) => reply,
@@ -194,7 +221,9 @@ impl Session {
                     }
                 }
             }
-            reader.end();
+            if let Some(reader) = reader.upgrade() {
+                reader.end();
+            }
         });
         Ok(session)
     }
@@ -314,6 +343,15 @@ mod tests {
     /// TCP, TLS, the welcome byte and the first call, at 300 ms a round trip.
     const DIAL: Duration = Duration::from_millis(1_200);
 
+    fn member() -> MemberView {
+        MemberView {
+            node: NodeId(1),
+            peer_address: "far:1".to_owned(),
+            client_address: String::new(),
+            group_address: String::new(),
+        }
+    }
+
     struct FarPeer;
 
     #[async_trait::async_trait]
@@ -333,7 +371,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_distant_peer_is_reached_although_the_first_caller_gives_up() {
         let links = Links::new(Arc::new(FarPeer));
-        let ask = || timeout(Duration::from_secs(1), links.leaders("far:1"));
+        let member = member();
+        let ask = || timeout(Duration::from_secs(1), links.leaders(&member));
         assert!(ask().await.is_err());
         assert_eq!(ask().await, Ok(Ok(LeadersResponse::default())));
     }

@@ -13,6 +13,7 @@
 //! | Failure | What the caller sees |
 //! |---|---|
 //! | no connection | `LinkError::Connect`: certainly not executed |
+//! | another node has the address | the same; the address is dialled again |
 //! | stream ends with requests unanswered | `LinkError::Lost`: may have been executed |
 //! | peer stopped (no answer, connection open) | nothing; the caller gives up once leadership moved |
 //! | too many requests in flight | `LinkError::Full` at once |
@@ -55,8 +56,8 @@ pub const FRAME_BYTES_MAX: usize = 160 * 1024 * 1024;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After a failed connect, callers within this time fail at once instead of dialling too.
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-pub const PING_INTERVAL: Duration = Duration::from_secs(2);
-pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// In the response headers of an Exchange: the id of the node that responds. An older release omits it.
+const NODE_HEADER: &str = "x-ledgermq-node-id";
 /// Flow control windows: a lane carries whole batches of messages on a fast network.
 pub const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;

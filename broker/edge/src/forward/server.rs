@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    FRAME_BYTES_MAX, FRAMES_QUEUED_MAX, IN_FLIGHT_PER_LINK_MAX, UNCONFIRMED_PER_LINK_MAX, batches, wire,
+    FRAME_BYTES_MAX, FRAMES_QUEUED_MAX, IN_FLIGHT_PER_LINK_MAX, NODE_HEADER, UNCONFIRMED_PER_LINK_MAX,
+    batches, wire,
 };
 use crate::arrival::Arrival;
 use crate::drain::Drain;
@@ -104,7 +105,11 @@ impl Forward for ForwardService {
                 }
             }
         });
-        Ok(Response::new(Box::pin(batches(queued).map(Ok))))
+        let mut response = Response::<Self::ExchangeStream>::new(Box::pin(batches(queued).map(Ok)));
+        if let Some(node) = self.local.node() {
+            response.metadata_mut().insert(NODE_HEADER, node.get().into());
+        }
+        Ok(response)
     }
 
     async fn leaders(

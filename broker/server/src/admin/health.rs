@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 
 use super::peers::admin_of;
 use crate::process::Node;
+use crate::process::stalls::Index;
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_700);
 const CERTIFICATE_NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
@@ -43,6 +44,14 @@ pub fn findings(node: &Node) -> Vec<Finding> {
     for hosted in node.hosted_groups() {
         let problem = hosted.group().history_problem().or_else(|| hosted.group().foreign_members());
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
+    }
+    for (group, index, _) in node.stalls().stalled() {
+        let (problem, stalled) = match index {
+            Index::Commit => (Problem::CommitStalled, node.id()),
+            Index::Applied => (Problem::ReplicaStalled, node.id()),
+            Index::Peer(peer) => (Problem::ReplicaStalled, peer),
+        };
+        findings.push(Finding { node: stalled.get(), group: group.to_string(), ..problem.finding() });
     }
     for group in &node.map().groups {
         if node.maps().could_bootstrap_again(GroupId(group.id), &group.members).is_some() {

@@ -11,6 +11,7 @@ use ledgermq_state::RetentionView;
 
 use crate::metrics::{Exposition, Kind};
 use crate::process::Node;
+use crate::process::stalls::Index;
 
 const CONSUMPTION_SERIES_MAX: usize = 20_000;
 
@@ -58,6 +59,7 @@ pub fn expose(node: &Arc<Node>) -> String {
     super::quotas::expose(node.quotas(), &mut out);
     super::devices::expose(node.hosted_groups(), &mut out);
     expose_raft(&statuses, &mut out);
+    expose_stalls(node, &mut out);
     expose_syncs(&statuses, &mut out);
     expose_disks(node, &statuses, &mut out);
     out.family("ledgermq_log_time_seconds", Kind::Gauge, "Log time of this replica, since the Unix epoch.");
@@ -392,6 +394,19 @@ fn expose_raft(statuses: &[(String, GroupStatus)], out: &mut Exposition) {
             let node = peer.node.to_string();
             out.sample(&[("group", group), ("peer", &node)], peer.lag_entries);
         }
+    }
+}
+
+fn expose_stalls(node: &Node, out: &mut Exposition) {
+    let help = "Time for which a Raft index of a node has been behind without advancing.";
+    out.family("ledgermq_raft_stalled_seconds", Kind::Gauge, help);
+    for (group, index, seconds) in node.stalls().seconds() {
+        let (index, replica) = match index {
+            Index::Commit => ("commit", node.id()),
+            Index::Applied => ("applied", node.id()),
+            Index::Peer(peer) => ("matched", peer),
+        };
+        out.sample(&[("group", group.as_str()), ("index", index), ("member", &replica.to_string())], seconds);
     }
 }
 

@@ -28,6 +28,7 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 
 use crate::process::Node;
+use crate::process::stalls::Index;
 
 /// A follower that has this many committed entries still to apply is not ready: it would serve
 /// old routes, and a leader made of it would have to catch up first.
@@ -77,13 +78,28 @@ async fn readyz_for_consumers(State(node): State<Arc<Node>>) -> impl IntoRespons
 fn answer(node: &Node, mut reasons: Vec<String>) -> impl IntoResponse + use<> {
     let access = node.access_health();
     reasons.extend(access.reasons);
+    let mut stall_warnings = Vec::new();
+    for (name, index, seconds) in node.stalls().stalled() {
+        let subject = match index {
+            Index::Commit => "the commit index".to_owned(),
+            Index::Applied => "this replica".to_owned(),
+            Index::Peer(peer) => format!("the replica on node {peer}"),
+        };
+        // A full disk stalls a replica too, and must not cut off the consumers.
+        let is_reason = !matches!(index, Index::Peer(_))
+            && node
+                .hosted_groups()
+                .any(|hosted| *hosted.name() == name && hosted.check_room_for_messages().is_ok());
+        let texts = if is_reason { &mut reasons } else { &mut stall_warnings };
+        texts.push(format!("group {name}: {subject} is behind and has not advanced for {seconds} s"));
+    }
     let ready = reasons.is_empty();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let incomplete = node.incomplete_groups().into_iter();
     let incomplete =
         incomplete.map(|(name, why)| format!("the replica of group {name} cannot be copied: {why}"));
     let warnings = node.open_to_everybody().into_iter().chain(access.warnings).chain(incomplete);
-    let warnings = warnings.chain(history_warnings(node)).collect();
+    let warnings = warnings.chain(history_warnings(node)).chain(stall_warnings).collect();
     (status, Json(Readiness { ready, reasons, warnings }))
 }
 

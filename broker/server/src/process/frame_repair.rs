@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::{GroupId, PhysicalOffset};
-use ledgermq_edge::forward::channel::open_channel;
+use ledgermq_edge::forward::channel::open_watched_channel;
+use ledgermq_peers::progress::Progress;
 use ledgermq_proto::raft::log_repair_client::LogRepairClient;
 use ledgermq_proto::raft::log_repair_server::{LogRepair, LogRepairServer};
 use ledgermq_proto::raft::{ReadFramesRequest, ReadFramesResponse};
@@ -26,7 +27,6 @@ use ledgermq_raft_store::store::Identity;
 use ledgermq_raft_store::{Environment, GroupConfig};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -63,12 +63,15 @@ impl FrameRepair {
             }
         };
         let others = config.members.iter().filter(|member| member.node != config.node);
-        let channels = others.map(|member| open_channel(Arc::clone(&environment.connect), &member.peer_addr));
+        let progress = Progress::default();
+        let channels = others.map(|member| {
+            open_watched_channel(Arc::clone(&environment.connect), &member.peer_addr, &progress)
+        });
         let client = |channel| LogRepairClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut peers: Vec<_> = join_all(channels).await.into_iter().flatten().map(client).collect();
         let mut lacking = None;
         for (damage, empty) in patch.ranges() {
-            let Some(run) = fetch(&mut peers, &config.cluster, &empty).await else {
+            let Some(run) = fetch(&mut peers, &progress, &config.cluster, &empty).await else {
                 lacking.get_or_insert(format!("no reachable member has intact frames for {damage}"));
                 continue;
             };
@@ -97,7 +100,12 @@ impl FrameRepair {
 }
 
 /// A proven run for the range, if the peers have one between them.
-async fn fetch(peers: &mut [LogRepairClient<Channel>], cluster: &str, empty: &Fetched) -> Option<Fetched> {
+async fn fetch(
+    peers: &mut [LogRepairClient<Channel>],
+    progress: &Progress,
+    cluster: &str,
+    empty: &Fetched,
+) -> Option<Fetched> {
     for _ in 0..peers.len() {
         let mut run = empty.clone();
         'run: while let Some(FramesWanted { group, from, chain, until }) = run.wanted() {
@@ -105,7 +113,8 @@ async fn fetch(peers: &mut [LogRepairClient<Channel>], cluster: &str, empty: &Fe
                 let (cluster, group) = (cluster.to_owned(), group.get());
                 let request =
                     ReadFramesRequest { cluster, group, from: from.get(), chain, until: until.get() };
-                if let Ok(Ok(response)) = timeout(RESPOND_WITHIN, peer.read_frames(request)).await
+                if let Some(Ok(response)) =
+                    progress.unless_stalled(RESPOND_WITHIN, peer.read_frames(request)).await
                     && run.extend(response.into_inner().frames) > 0
                 {
                     continue 'run;

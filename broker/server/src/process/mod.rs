@@ -39,6 +39,7 @@ mod remoting;
 mod repair;
 pub mod restore;
 mod spare_room;
+pub mod stalls;
 mod supervisor;
 mod topology;
 mod web;
@@ -48,8 +49,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use ledgermq_common::GroupId;
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_edge::Edge;
@@ -59,6 +60,7 @@ use ledgermq_grpc::admin as grpc_admin;
 use ledgermq_grpc::route::RouteEndpointsError;
 use ledgermq_grpc::{Front, FrontConfig};
 use ledgermq_peers::files::CHECK_INTERVAL;
+use ledgermq_peers::progress::Receipting;
 use ledgermq_peers::{PeerTls, PeerTlsError};
 use ledgermq_raft_store::PeerServer;
 use tokio::sync::watch;
@@ -286,7 +288,7 @@ impl Broker {
             .add_service(grpc_admin::service(admin.clone(), grpc_admin::Callers::Nodes));
         let peer_port = ports.peer;
         let peer_port = AbortOnDropHandle::new(raft.spawn(async move {
-            let incoming = peer_port.into_incoming(std::future::pending());
+            let incoming = peer_port.into_incoming(std::future::pending()).map_ok(Receipting::new);
             if let Err(error) = peer_routes.serve_with_incoming(incoming).await {
                 tracing::error!(error = %groups::with_causes(&error), "the peer listener stopped");
             }
@@ -323,6 +325,7 @@ impl Broker {
             // Its configuration may lack groups, and sends must not be placed by a part of them.
             admin::rosters::exchange(&node).await;
         }
+        tasks.spawn(stalls::watch(Arc::clone(&node)));
         tasks.spawn(admin::keep_history(Arc::clone(&node), edge.clone()));
         tasks.spawn(admin::rosters::keep_current(Arc::clone(&node)));
         tasks.spawn(http::serve(ports.http, Arc::clone(&node), turned_true(signals.closing.subscribe())));

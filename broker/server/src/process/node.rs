@@ -20,6 +20,7 @@ use super::closed_groups::{Closed, ClosedGroups};
 use super::cluster_map::{ClusterMap, MapKeeper};
 use super::diverged_logs::DivergedLogs;
 use super::groups::Shared;
+use super::stalls::Stalls;
 use crate::config::BrokerConfig;
 use crate::execution::{Executor, HostedGroup, WaiterCount};
 use crate::metrics::Metrics;
@@ -30,6 +31,7 @@ pub struct Node {
     closed: Arc<ClosedGroups>,
     diverged: Arc<DivergedLogs>,
     incomplete: Mutex<BTreeMap<GroupName, String>>,
+    stalls: Stalls,
     metrics: Arc<Metrics>,
     quotas: Arc<Quotas>,
     waiters: Arc<WaiterCount>,
@@ -58,6 +60,7 @@ impl Node {
             closed: Arc::clone(&shared.closed),
             diverged: Arc::clone(&shared.diverged),
             incomplete: Mutex::default(),
+            stalls: Stalls::default(),
             metrics: Arc::clone(&shared.metrics),
             quotas: Arc::clone(&shared.quotas),
             waiters: Arc::clone(&shared.waiters),
@@ -92,6 +95,10 @@ impl Node {
 
     pub fn maps(&self) -> &Arc<MapKeeper> {
         &self.maps
+    }
+
+    pub fn stalls(&self) -> &Stalls {
+        &self.stalls
     }
 
     pub fn quotas(&self) -> &Quotas {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ledgermq_edge::forward::Lane;
 use ledgermq_edge::forward::link::Links;
+use ledgermq_edge::topology::MemberView;
 use ledgermq_peers::TcpConnect;
 use ledgermq_proto::forward::forward_reply::Reply;
 use ledgermq_proto::forward::forward_request::Request;
@@ -30,7 +31,13 @@ fn a_forwarded_request_with_another_identity_is_not_executed() {
         };
         let reply = node.at_edge(async |_| {
             let links = Links::new(Arc::new(TcpConnect));
-            links.call(&node.config.advertised_peer(), Lane::Consume, || request, drop).await.unwrap().0.reply
+            let member = MemberView {
+                node: node.config.node_id(),
+                peer_address: node.config.advertised_peer(),
+                client_address: String::new(),
+                group_address: String::new(),
+            };
+            links.call(&member, Lane::Consume, || request, drop).await.unwrap().0.reply
         });
         assert!(!matches!(reply, Some(Reply::Refused(_))), "{reply:?}");
         assert_eq!(matches!(reply, Some(Reply::NotExecuted(_))), is_foreign, "{identity:?}: {reply:?}");

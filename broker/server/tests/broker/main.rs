@@ -16,6 +16,7 @@ mod growth;
 mod http_api;
 mod incomplete_copies;
 mod kafka;
+mod links;
 mod lite;
 mod members;
 mod monitoring;

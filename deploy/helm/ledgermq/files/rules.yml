@@ -47,6 +47,23 @@ groups:
           summary: "node {{ $labels.peer }} is {{ $value }} entries behind in broker group {{ $labels.group }}"
           description: "While this replica lags, the broker group tolerates one failure fewer."
 
+      - alert: LedgerMQReplicaStalled
+        expr: max by (cluster, group, member) (ledgermq_raft_stalled_seconds{index!="commit"}) >= 10
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "node {{ $labels.member }} is behind in broker group {{ $labels.group }} and does not advance"
+          description: "Check that node's disk, its peer address, and the network from the leader to it."
+
+      - alert: LedgerMQCommitStalled
+        expr: max by (cluster, group) (ledgermq_raft_stalled_seconds{index="commit"}) >= 10
+        labels:
+          severity: critical
+        annotations:
+          summary: "broker group {{ $labels.group }} has a leader and commits nothing"
+          description: "Check the disks of the followers, and the network from the leader to them."
+
       - alert: LedgerMQReplicaNotVoting
         expr: ledgermq_raft_is_voter == 0
         for: 10m
