@@ -92,6 +92,7 @@ GATE_REAL_TIME = [
     "jepsen-tests/command_line",
     "jepsen-tests/harness/ledgermq_harness",
     "jepsen-tests/official_rust_sdk",
+    "jepsen-tests/stored::archives",
     "jepsen-tests/transactions_under_kills",
     "jepsen-tests/upgrade::data_of_the_first_release_is_all_there_and_is_upgraded_on_demand",
     "jepsen-tests/upgrade::data_of_the_first_release_reaches_a_node_with_an_empty_disk",
@@ -141,6 +142,7 @@ NOT_QUICK = [
     "jepsen-tests/batches_and_broadcast",
     "jepsen-tests/official_rust_sdk",
     "jepsen-tests/sim/seeds",
+    "jepsen-tests/stored",
     "jepsen-tests/upgrade",
 ]
 FULL_SEEDED = ["jepsen-tests/fuzz", "jepsen-tests/sim"]

@@ -13,6 +13,9 @@ const RECORDS: &str = include_str!("stored/records.txt");
 /// The records that feature levels 2 and 3 introduced.
 const LATER_RECORDS: &str = include_str!("stored/records-levels-2-3.txt");
 
+/// Commands of every kind, one a line: the bytes, and the decoded command. The bytes of a released line never change.
+const COMMANDS: &str = include_str!("stored/commands.txt");
+
 fn bytes(digits: &str) -> Bytes {
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).expect("digits"), 16);
     digits.as_bytes().chunks(2).map(|pair| byte(pair).expect("digits")).collect()
@@ -55,6 +58,25 @@ fn records_of_an_earlier_release_are_read_as_they_were_written() {
         applied.load_record(key, value).expect(line);
     }
     assert_eq!(records(&applied), stored);
+}
+
+/// The decoded form detects two fields that trade places, which a round trip does not.
+#[test]
+fn pinned_commands_keep_their_bytes_and_their_meaning() {
+    for line in COMMANDS.lines() {
+        let payload = bytes(line.split(' ').next().expect(line));
+        let (stamped_at, command) = Command::decode(&payload).expect(line);
+        let found = format!("{} {command:?}", digits(&command.encode(stamped_at)));
+        assert!(found == line, "stored/commands.txt has\n{line}\nwhich is now\n{found}");
+    }
+}
+
+#[test]
+fn there_is_a_pinned_command_of_every_kind() {
+    let headers = (0..=u8::MAX).map(|kind| [1, kind]);
+    let unpinned = headers.filter(|header| !COMMANDS.lines().any(|line| line.starts_with(&digits(header))));
+    let kinds = Vec::from_iter(unpinned.filter_map(|header| Some(Command::required_level(&header)?.command)));
+    assert!(kinds.is_empty(), "add a line to stored/commands.txt for each of {kinds:?}");
 }
 
 /// A new kind needs a line that shows how it is stored.

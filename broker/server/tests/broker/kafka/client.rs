@@ -31,7 +31,7 @@ pub struct Fetched {
 
 impl Client {
     pub fn of(node: &Node) -> Self {
-        let stream = TcpStream::connect(&node.config.listen.kafka).expect("an open port");
+        let stream = TcpStream::connect(node.kafka_addr()).expect("an open port");
         stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");
         stream.set_nodelay(true).expect("TCP_NODELAY");
         Self { stream, sent: 0 }

@@ -32,7 +32,7 @@ pub fn message(topic: &str, payload: impl Into<Bytes>, qos: Qos, packet_id: u16)
 impl Mqtt {
     /// A socket on which nothing has been sent.
     pub fn open(node: &Node, version: Version) -> Self {
-        let stream = TcpStream::connect(&node.config.listen.mqtt).expect("the port is open");
+        let stream = TcpStream::connect(node.mqtt_addr()).expect("the port is open");
         stream.set_read_timeout(Some(2 * PATIENCE)).expect("a timeout");
         stream.set_nodelay(true).expect("TCP_NODELAY");
         Self { stream, version, input: BytesMut::new() }

@@ -169,6 +169,14 @@ impl Node {
         self.config.listen.client.clone()
     }
 
+    pub fn kafka_addr(&self) -> &str {
+        &self.config.listen.kafka
+    }
+
+    pub fn mqtt_addr(&self) -> &str {
+        &self.config.listen.mqtt
+    }
+
     pub fn http(&self, path: &str) -> (u16, String) {
         http_get(&self.config.listen.http, path)
     }

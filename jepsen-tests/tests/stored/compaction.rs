@@ -1,0 +1,86 @@
+//! Checks `compaction-13f8ec9.tar.zst`, whose queue is in the middle of its second compaction pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use ledgermq_cluster::{Member, http_get};
+use ledgermq_common::FeatureLevel;
+use serde::Deserialize;
+
+use crate::archives::{Start, open};
+use crate::kafka::Client;
+use crate::support::{Brokers, NODES, eventually, utf8};
+
+#[derive(Deserialize)]
+struct Manifest {
+    value_bytes: usize,
+    /// Keys and values by offset.
+    sent: Vec<(String, Option<String>)>,
+}
+
+pub fn check(start: Start) -> Result<()> {
+    let pause = |config: String| config.replace("retention_check_ms = 200", "retention_check_ms = 3600000");
+    let (mut brokers, manifest) = open("compaction-13f8ec9", start, pause)?;
+    let manifest: Manifest = serde_json::from_value(manifest)?;
+    // The first pass removed offset 588. The second one removes 8 and 592, and has reached only the former.
+    let obsolete = manifest.check_records(&brokers, NODES[0])?;
+    assert_eq!([588, 8, 592].map(|offset| obsolete.contains(&offset)), [false, false, true]);
+    manifest.check_keys(&brokers)?;
+
+    brokers.admin("cluster upgrade");
+    assert_eq!(brokers.admin("cluster status")["groups"][0]["feature_level"], FeatureLevel::NEWEST.get());
+    manifest.check_records(&brokers, NODES[0])?;
+    for member in NODES {
+        brokers.bed.cluster.set(member, "topics", "retention_check_ms", 200)?;
+        brokers.restart(member)?;
+    }
+    for member in NODES {
+        brokers.lead(1, member);
+        eventually("the end of the compaction", || {
+            manifest.check_records(&brokers, member).expect("a node").is_empty().then_some(())
+        });
+    }
+    manifest.check_keys(&brokers)?;
+    brokers.passed()
+}
+
+impl Manifest {
+    fn value(&self, offset: usize) -> Option<String> {
+        let padded = |value: &String| value.clone() + &".".repeat(self.value_bytes - value.len());
+        self.sent[offset].1.as_ref().map(padded)
+    }
+
+    fn latest_offsets(&self) -> BTreeMap<&str, usize> {
+        self.sent.iter().map(|(key, _)| key.as_str()).zip(0..).collect()
+    }
+
+    /// Returns the offsets of the records that compaction has yet to remove. The topic keeps its tombstones.
+    fn check_records(&self, brokers: &Brokers, member: Member) -> Result<BTreeSet<usize>> {
+        let mut offsets = BTreeSet::new();
+        for record in Client::of(&brokers.node(member)?).read("table", 0, 0) {
+            let offset = usize::try_from(record.offset)?;
+            assert!(offsets.last() < Some(&offset), "offset {offset} is a duplicate or out of order");
+            assert_eq!(record.key.as_deref(), Some(self.sent[offset].0.as_bytes()), "offset {offset}");
+            assert!(utf8(record.value.as_deref()) == self.value(offset), "offset {offset} lost its value");
+            offsets.insert(offset);
+        }
+        for (key, offset) in self.latest_offsets() {
+            assert!(offsets.remove(&offset), "the latest record of {key}, at offset {offset}, is lost");
+        }
+        Ok(offsets)
+    }
+
+    fn check_keys(&self, brokers: &Brokers) -> Result<()> {
+        let web = brokers.bed.cluster.web_address(NODES[0])?;
+        for (key, offset) in self.latest_offsets() {
+            let found = brokers.runtime.block_on(http_get(&web, &format!("/v1/topics/table/keys/{key}")))?;
+            match &self.sent[offset].1 {
+                Some(value) => {
+                    assert!(found.body.contains(&format!("{value}.")), "{key} is lost: {:.200}", found.body)
+                }
+                None => assert_eq!(found.status, 404, "the deletion of {key} is lost"),
+            }
+        }
+        Ok(())
+    }
+}
