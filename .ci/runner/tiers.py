@@ -93,6 +93,7 @@ GATE_REAL_TIME = [
     "jepsen-tests/harness/ledgermq_harness",
     "jepsen-tests/official_rust_sdk",
     "jepsen-tests/stored::archives",
+    "jepsen-tests/stored::compaction",
     "jepsen-tests/transactions_under_kills",
     "jepsen-tests/upgrade::data_of_the_first_release_is_all_there_and_is_upgraded_on_demand",
     "jepsen-tests/upgrade::data_of_the_first_release_reaches_a_node_with_an_empty_disk",

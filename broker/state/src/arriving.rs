@@ -10,6 +10,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::checkpoint::CheckpointFiles;
+use super::damage::Origin;
 use super::derived_files::{DerivedFile, FileKind};
 use super::list_file::{ListWriter, Output};
 use super::runs::{Entry as _, RunSet};
@@ -32,6 +33,10 @@ struct PartOfRun {
 impl<'f> Arriving<'f> {
     pub(crate) fn new(files: Option<&'f mut CheckpointFiles>) -> Self {
         Self { files, run: None, timers: None, arrived: RunSet::default() }
+    }
+
+    pub(crate) fn gives_up_ids(&self) -> bool {
+        self.files.as_ref().is_some_and(|files| files.gives_up_ids)
     }
 
     /// The next bytes of a run; the first ones begin it.
@@ -104,8 +109,8 @@ impl<'f> Arriving<'f> {
     /// Opens what is complete, which checks all of it.
     fn take(&mut self, file: DerivedFile, image: Option<Bytes>) -> io::Result<()> {
         match (image, self.files.as_deref()) {
-            (Some(image), _) => Ok(self.arrived.add(file, image)?),
-            (None, Some(files)) => self.arrived.open(file, files.directory()),
+            (Some(image), _) => Ok(self.arrived.add(file, image, &Origin::default())?),
+            (None, Some(files)) => self.arrived.open(file, files.directory(), &files.damage),
             (None, None) => Err(damaged("it refers to files, but the state has no directory")),
         }
     }

@@ -26,6 +26,7 @@
 //! | the process ends before 4 | the checkpoint before is used; files it does not name are deleted |
 //! | a named file is missing or damaged, sled is damaged, the records do not fit together | everything here is reset; Raft restores a snapshot or applies from the first entry |
 //! | the log ends before A (its disk lost what was flushed) or starts after A + 1 | the same |
+//! | a file is found damaged later | no further checkpoint commits ([`damage`](super::damage)) |
 //! | the disk is full | the checkpoint before stays, and is never thrown away for that; the next one holds what this one was to |
 //! | writing fails otherwise | the state takes no more entries: the process ends and starts over |
 
@@ -45,10 +46,11 @@ use super::applied::lite::is_lite;
 use super::applied::window::WindowView;
 use super::applied::{Applied, Scalars};
 use super::command::wire::{FieldReader, MalformedField, put_list};
-use super::consume_queue::ids::{read_ids_file, write_ids_file};
+use super::consume_queue::ids::{is_ids_file_lost, read_ids_file, write_ids_file};
 use super::consume_queue::run::write_run;
 use super::consume_queue::tail::Tail;
 use super::consume_queue::{QueueKey, SealedParts};
+use super::damage::Damage;
 use super::derived_files::{DerivedFile, FileKind};
 use super::key_index::KeyEntry;
 use super::list_file::Output;
@@ -168,6 +170,11 @@ pub(crate) struct CheckpointFiles {
     directory: PathBuf,
     store: Box<dyn MetaStore>,
     manifest: Manifest,
+    pub(crate) damage: Arc<Damage>,
+    /// The checkpoint failed verification at opening. If it was loaded nevertheless, it lacks message ids.
+    pub(crate) was_damaged: bool,
+    /// A snapshot is restored even if one of its ids files is lost.
+    pub(crate) gives_up_ids: bool,
 }
 
 impl CheckpointFiles {
@@ -178,12 +185,20 @@ impl CheckpointFiles {
         store: Box<dyn MetaStore>,
     ) -> Result<(Self, Applied), MetaStoreError> {
         fs::create_dir_all(directory)?;
-        let mut files = Self { directory: directory.to_owned(), store, manifest: Manifest::default() };
+        let mut files = Self {
+            directory: directory.to_owned(),
+            store,
+            manifest: Manifest::default(),
+            damage: Arc::default(),
+            was_damaged: false,
+            gives_up_ids: false,
+        };
         let applied = match files.load() {
             Ok(applied) => applied,
             Err(error) if error.lacks_room() => return Err(error),
             Err(error) => {
-                tracing::warn!(
+                files.was_damaged = !matches!(error, MetaStoreError::Interrupted);
+                tracing::error!(
                     target: LOG_TARGET,
                     %error,
                     directory = %directory.display(),
@@ -211,6 +226,8 @@ impl CheckpointFiles {
         let written = self.write_whole(cut);
         if written.as_ref().is_err_and(MetaStoreError::lacks_room) {
             self.delete_unnamed()?;
+        } else if let Err(error @ MetaStoreError::Damaged { .. }) = &written {
+            self.damage.report(format!("{}: {error}", self.directory.display()));
         }
         written
     }
@@ -222,6 +239,7 @@ impl CheckpointFiles {
         self.write_keys(&mut manifest, cut)?;
         self.write_ids(&mut manifest, &cut.ids)?;
         manifest.drop_old_ids(cut.scalars.now);
+        self.damage.check()?;
         fs::File::open(&self.directory)?.sync_all()?;
 
         let all_topics = cut.all_topics.iter().flat_map(TopicRecords::records);
@@ -287,7 +305,7 @@ impl CheckpointFiles {
         *next_file += 1;
         let path = self.path(R::KIND, number);
         write(Output::file(&path)?)?;
-        Ok((number, Arc::new(R::open(&path)?)))
+        Ok((number, Arc::new(R::open(&path, &self.damage)?)))
     }
 
     /// Also deletes runs whose entries have all expired, and rewrites the oldest run of which more than half have.
@@ -348,9 +366,12 @@ impl CheckpointFiles {
         }
         applied.check_loaded().map_err(damaged)?;
         for file in runs {
-            manifest.runs.open(file, &self.directory)?;
+            manifest.runs.open(file, &self.directory, &self.damage)?;
         }
         applied.attach(&manifest.runs);
+        let lost =
+            manifest.ids.extract_if(.., |file| is_ids_file_lost(&self.path(FileKind::Ids, file.number)));
+        self.was_damaged = lost.count() > 0;
         for file in &manifest.ids {
             let path = self.path(FileKind::Ids, file.number);
             let ids = read_ids_file(&path, |id| applied.window.insert(id))?;

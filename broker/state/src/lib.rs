@@ -50,6 +50,7 @@
 //! | `records`, `encoded` | the state as records, for checkpoints and snapshots; what is to be said of a kind of record stands in `applied`, beside what it keeps |
 //! | `checkpoint`, `meta_store`, `persistence` | the state on disk, derived, and how it comes back |
 //! | `list_file`, `derived_files`, `shared_files`, `arriving` | its files: how they are written, what they are called, who shares them, how they arrive |
+//! | `damage` | how a damaged file stops the state |
 //! | `snapshot`, `digest` | the state as a stream, and as a number to compare |
 //! | [`defects`] | broken builds that the simulation has to notice |
 
@@ -60,6 +61,7 @@ mod arriving;
 mod checkpoint;
 pub mod command;
 mod consume_queue;
+mod damage;
 mod dead_letters;
 pub mod defects;
 mod derived_files;

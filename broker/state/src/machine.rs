@@ -7,7 +7,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
@@ -24,6 +24,7 @@ use super::applied::Applied;
 use super::applied::apply::Effects;
 use super::checkpoint::{CheckpointFiles, Cut};
 use super::command::Roster;
+use super::damage::Damage;
 use super::heard::Heard;
 use super::meta_store::{MetaStore, SledStore};
 use super::names::{ClientHash, ConsumerGroupId, TopicId};
@@ -140,6 +141,8 @@ pub struct BrokerState {
     pub(super) files: Mutex<Option<CheckpointFiles>>,
     /// The files that snapshots name, once Raft has said where the snapshots are.
     pub(super) shared: OnceLock<SharedFiles>,
+    pub(super) damage: Arc<Damage>,
+    pub(super) is_sole_replica: AtomicBool,
     pub(super) durability: Mutex<Durability>,
     durability_changed: Condvar,
     checkpoint_due: Option<CheckpointDue>,
@@ -198,6 +201,8 @@ impl BrokerState {
             reservations: Reservations::default(),
             heard: Heard::default(),
             observer,
+            damage: files.as_ref().map(|files| Arc::clone(&files.damage)).unwrap_or_default(),
+            is_sole_replica: AtomicBool::new(false),
             files: Mutex::new(files),
             shared: OnceLock::new(),
             durability: Mutex::new(Durability { kept, ..Durability::default() }),
@@ -418,7 +423,7 @@ fn write_checkpoints(state: &Weak<BrokerState>, is_due: &Receiver<()>) {
         }
         let written = state.checkpoint();
         if state.durability.lock().fault.is_some() {
-            tracing::error!(target: LOG_TARGET, ?written, "failed to write a checkpoint; the process will exit at the next log entry");
+            tracing::error!(target: LOG_TARGET, ?written, "failed to write a checkpoint; this replica stops at the next log entry");
             return;
         }
         if let (Err(error), false) = (&written, is_owed) {
@@ -431,7 +436,11 @@ fn write_checkpoints(state: &Weak<BrokerState>, is_due: &Receiver<()>) {
 
 impl StateMachine for BrokerState {
     fn recover(&self, log: &dyn RecoveredLog) -> io::Result<()> {
+        let gives_up_ids = self.decide_on_lost_ids(log);
         let Some(applied) = self.applied.read().scalars.applied else { return Ok(()) };
+        if self.opened_damaged() && !gives_up_ids {
+            return self.start_over();
+        }
         let flushed = log.flushed().map(|entry| entry.index);
         let continues = match log.first_index() {
             Some(first) => first <= applied.index.next(),
@@ -470,6 +479,9 @@ impl StateMachine for BrokerState {
                         return Err(ApplyError { id: entry.id, reason: error.to_string() });
                     }
                 }
+                self.damage
+                    .check()
+                    .map_err(|error| ApplyError { id: entry.id, reason: error.to_string() })?;
             }
             self.feature_level.store(applied.feature_level().get(), Ordering::Release);
             self.checkpoint_due.as_ref().filter(|due| due.is_reached(&applied))
@@ -502,7 +514,8 @@ impl StateMachine for BrokerState {
     }
 
     fn snapshot(&self) -> io::Result<(Option<EntryId>, SnapshotReader)> {
-        Ok(self.take_snapshot())
+        let (applied, stream) = self.take_snapshot();
+        Ok((applied, self.damage.guard(stream)))
     }
 
     fn restore(&self, applied: EntryId, snapshot: SnapshotReader) -> io::Result<()> {

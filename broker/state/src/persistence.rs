@@ -174,7 +174,7 @@ impl BrokerState {
         bytes: u64,
     ) -> io::Result<Option<(SnapshotReader, u64)>> {
         let made = ForPeer::of(snapshot, bytes, self.shared.get())?;
-        Ok(made.map(|(made, bytes)| (Box::new(made) as SnapshotReader, bytes)))
+        Ok(made.map(|(made, bytes)| (self.verify_on_failure(Box::new(made)), bytes)))
     }
 
     pub(super) fn keep_shared(

@@ -12,13 +12,12 @@
 //! | Failure | Consequence |
 //! |---|---|
 //! | the process ends before the snapshot is finished | the next start removes the directory |
-//! | a snapshot is damaged where it names its files | it cannot be restored, so they go |
+//! | a snapshot is damaged where it names its files | the newest directory up to its entry stays, until the snapshot is deleted |
 //! | a snapshot cannot be read | nothing is removed this time |
 //! | a snapshot is of a later version | the replica does not open, and nothing is removed |
 //! | the snapshots lie on another file system than the derived state | the files are copied |
 //! | the disk is full | the snapshot fails, and what was linked is removed |
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,6 +27,7 @@ use ledgermq_raft_store::SnapshotReader;
 
 use super::LOG_TARGET;
 use super::checkpoint::CheckpointFiles;
+use super::consume_queue::ids::is_ids_file_lost;
 use super::defects::{self, Defect};
 use super::derived_files::{DerivedFile, FileKind};
 use super::machine::BrokerState;
@@ -46,37 +46,51 @@ pub(crate) struct SharedBy {
 #[derive(Debug, Clone)]
 pub(crate) struct SharedFiles {
     directory: PathBuf,
+    /// The files of the oldest snapshot at opening.
+    oldest: Option<NamedFiles>,
 }
 
 impl SharedFiles {
     /// Those beside the snapshots in `snapshots`, of which there are `kept`. Nothing is being written yet,
     /// so whatever else is there is removed.
     pub(crate) fn open(snapshots: &Path, kept: Vec<(LogIndex, SnapshotReader)>) -> io::Result<Self> {
-        let files = Self { directory: snapshots.join(DIRECTORY) };
-        files.remove_unnamed(kept, false)?;
+        let mut files = Self { directory: snapshots.join(DIRECTORY), oldest: None };
+        files.oldest = files.remove_unnamed(kept, false)?.into_iter().min_by_key(|named| named.by);
         Ok(files)
     }
 
     /// Removes what no snapshot names. What is as new as the newest of them may be of one that is being
     /// written.
     pub(crate) fn keep(&self, kept: Vec<(LogIndex, SnapshotReader)>) -> io::Result<()> {
-        self.remove_unnamed(kept, true)
+        self.remove_unnamed(kept, true).map(drop)
     }
 
-    fn remove_unnamed(&self, kept: Vec<(LogIndex, SnapshotReader)>, keep_newer: bool) -> io::Result<()> {
+    pub(crate) fn oldest_has_lost_ids(&self) -> bool {
+        self.oldest.as_ref().is_some_and(|NamedFiles { by, files }| {
+            files.iter().any(|file| file.kind == FileKind::Ids && is_ids_file_lost(&self.file(*by, *file)))
+        })
+    }
+
+    /// Returns the files that the snapshots name, if all can be read.
+    fn remove_unnamed(
+        &self,
+        kept: Vec<(LogIndex, SnapshotReader)>,
+        keep_newer: bool,
+    ) -> io::Result<Vec<NamedFiles>> {
         let found = self.list()?;
         if found.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let newest = kept.iter().map(|(index, _)| *index).max();
-        let mut named = BTreeSet::new();
+        let (mut named, mut of_damaged) = (Vec::new(), Vec::new());
         for (index, mut snapshot) in kept {
             match NamedFiles::of(&mut snapshot) {
-                Ok(files) => named.extend(files.map(|files| files.by.entry)),
+                Ok(files) => named.extend(files),
                 Err(error) if Newer::of(&error).is_some() => return Err(error),
                 Err(error)
                     if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
                 {
+                    of_damaged.extend(found.iter().map(|by| by.entry).filter(|entry| *entry <= index).max());
                     tracing::warn!(
                         target: LOG_TARGET,
                         index = index.get(),
@@ -91,18 +105,19 @@ impl SharedFiles {
                         %error,
                         "failed to read a snapshot; postponing the removal of unreferenced snapshot files"
                     );
-                    return Ok(());
+                    return Ok(Vec::new());
                 }
             }
         }
         for shared in found {
             let is_newer = keep_newer && newest.is_none_or(|newest| shared.entry >= newest);
-            let is_named = named.contains(&shared.entry) && !defects::is_active(Defect::NamedFileRemoved);
-            if !is_newer && !is_named {
+            let is_named = named.iter().any(|files| files.by.entry == shared.entry)
+                && !defects::is_active(Defect::NamedFileRemoved);
+            if !is_newer && !is_named && !of_damaged.contains(&shared.entry) {
                 fs::remove_dir_all(self.path(shared))?;
             }
         }
-        Ok(())
+        Ok(named)
     }
 
     fn list(&self) -> io::Result<Vec<SharedBy>> {
@@ -169,7 +184,7 @@ impl BrokerState {
         snapshot: SnapshotReader,
         bytes: u64,
     ) -> io::Result<Option<SnapshotReader>> {
-        let files = SharedFiles { directory: snapshots.join(DIRECTORY) };
+        let files = SharedFiles { directory: snapshots.join(DIRECTORY), oldest: None };
         Ok(ForPeer::of(snapshot, bytes, Some(&files))?.map(|(whole, _)| Box::new(whole) as SnapshotReader))
     }
 }
@@ -226,6 +241,8 @@ mod tests {
         let mut with_damaged = kept(&[(12, first), (20, last)]);
         with_damaged.push((LogIndex(14), Box::new(io::Cursor::new(damaged))));
         files.keep(with_damaged).expect("kept");
+        assert!(is_there(again), "the snapshot may become readable again");
+        files.keep(kept(&[(12, first), (20, last)])).expect("kept");
         assert!(is_there(first) && !is_there(again) && is_there(last));
         open(&[(20, last)]);
         assert!(!is_there(first) && is_there(last));

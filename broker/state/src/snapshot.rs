@@ -371,7 +371,7 @@ impl SnapshotStream {
 impl Captured {
     /// The key runs, and one more made of the tails.
     fn key_images(&self) -> io::Result<Vec<Bytes>> {
-        let mut images: Vec<Bytes> = self.keys.runs.iter().map(|run| run.image().clone()).collect();
+        let mut images = self.keys.images()?;
         if !self.keys.tails.is_empty() {
             let tails = SealedKeys::of_tails(&self.keys.tails);
             images.extend(write_sorted(Output::memory(), tails.sorted(|_| true, PhysicalOffset(0)))?);
@@ -381,7 +381,7 @@ impl Captured {
 
     /// The runs, and one more made of the tails.
     fn images(&self) -> io::Result<Vec<Bytes>> {
-        let mut images: Vec<Bytes> = self.sealed.runs.iter().map(|run| run.image().clone()).collect();
+        let mut images = self.sealed.images()?;
         if !self.sealed.tails.is_empty() {
             let tails = SealedParts::of_tails(&self.sealed.tails);
             images.extend(write_run(Output::memory(), &tails, &|_: QueueKey| Some(0))?);

@@ -1,6 +1,8 @@
 //! Checks `compaction-13f8ec9.tar.zst`, whose queue is in the middle of its second compaction pass.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::FileExt as _;
 
 use anyhow::Result;
 use ledgermq_cluster::{Member, http_get};
@@ -18,10 +20,41 @@ struct Manifest {
     sent: Vec<(String, Option<String>)>,
 }
 
-pub fn check(start: Start) -> Result<()> {
+fn open_paused(start: Start) -> Result<(Brokers, Manifest)> {
     let pause = |config: String| config.replace("retention_check_ms = 200", "retention_check_ms = 3600000");
-    let (mut brokers, manifest) = open("compaction-13f8ec9", start, pause)?;
-    let manifest: Manifest = serde_json::from_value(manifest)?;
+    let (brokers, manifest) = open("compaction-13f8ec9", start, pause)?;
+    Ok((brokers, serde_json::from_value(manifest)?))
+}
+
+#[test]
+fn a_leader_with_a_damaged_index_hides_no_record_and_rebuilds_the_index() -> Result<()> {
+    let (mut brokers, manifest) = open_paused(Start::AllData)?;
+    for (member, prefix) in NODES.into_iter().zip(["run-", "keys-"]) {
+        brokers.lead(1, member);
+        manifest.check_records(&brokers, member)?;
+        let derived = fs::read_dir(brokers.bed.cluster.data_dir(member).join("groups/1/derived"))?;
+        for item in derived.flatten().filter(|item| item.file_name().to_string_lossy().starts_with(prefix)) {
+            // In an index run, this is the key of the first queue or lane. A checkpoint may have deleted the file.
+            if let Ok(file) = fs::File::options().write(true).open(item.path()) {
+                file.write_all_at(b"damage", 64)?;
+            }
+        }
+        manifest.check_keys(&brokers)?;
+        manifest.check_records(&brokers, member)?;
+        let http = brokers.bed.cluster.http_address(member)?;
+        eventually("the metric", || {
+            let metrics = brokers.runtime.block_on(http_get(&http, "/metrics")).ok()?.body;
+            let line = metrics.lines().find(|line| line.starts_with("ledgermq_derived_damage_total"))?;
+            (!line.ends_with(" 0")).then_some(())
+        });
+        brokers.lead(1, member);
+        manifest.check_records(&brokers, member)?;
+    }
+    brokers.passed()
+}
+
+pub fn check(start: Start) -> Result<()> {
+    let (mut brokers, manifest) = open_paused(start)?;
     // The first pass removed offset 588. The second one removes 8 and 592, and has reached only the former.
     let obsolete = manifest.check_records(&brokers, NODES[0])?;
     assert_eq!([588, 8, 592].map(|offset| obsolete.contains(&offset)), [false, false, true]);

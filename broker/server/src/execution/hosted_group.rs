@@ -417,9 +417,18 @@ impl HostedGroup {
 
     /// For what makes room on a full disk: it has the last of it nearly to itself.
     pub(super) async fn propose_on_full_disk(&self, command: Bytes) -> Result<Answer, Ended> {
+        self.check_undamaged()?;
         self.check_feature_level(&command)?;
         self.check_room_for_the_last()?;
         self.group.propose(command).await.map_err(|error| self.ended(error))
+    }
+
+    /// A damaged state may have missed entries, so nothing that was read from it may be proposed or returned. The
+    /// edge retries the request, of which a part may have been committed.
+    pub(super) fn check_undamaged(&self) -> Result<(), NotExecuted> {
+        self.state
+            .damage()
+            .map_or(Ok(()), |damage| Err(NotExecuted::OutcomeUnknown { detail: damage.to_owned() }))
     }
 
     /// A member that runs an older release would stop at such an entry, at every start.

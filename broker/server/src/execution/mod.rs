@@ -221,10 +221,7 @@ impl LocalGroups for Executor {
         } else {
             executed().await
         };
-        let result = match executed {
-            Ok(response) => Ok(response),
-            Err(ended) => ended.into_response(),
-        };
+        let result = hosted.check_undamaged().and_then(|()| executed.or_else(Ended::into_response));
         let outcome = match (&result, record_batches::packed_rejection(request, &result)) {
             // A paced send is counted when it runs, and one that is retried unpacked with its retry.
             (Ok(GroupResponse::Paced(_)), _) => None,

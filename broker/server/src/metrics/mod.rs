@@ -38,6 +38,7 @@ pub struct Metrics {
     rpcs: Series<RpcKey, Rpc>,
     repairs: Series<String, AtomicU64>,
     unreadable: AtomicU64,
+    derived_damage: AtomicU64,
     topic_count: TopicCount,
 }
 
@@ -141,6 +142,10 @@ impl Metrics {
         &self.topic_count
     }
 
+    pub fn derived_state_damaged(&self) {
+        self.derived_damage.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub fn message_unreadable(&self) {
         self.unreadable.fetch_add(1, Ordering::Relaxed);
     }
@@ -215,6 +220,8 @@ impl Metrics {
         for (group, repairs) in self.repairs.all() {
             out.sample(&[("group", group.as_str())], repairs.load(Ordering::Relaxed));
         }
+        out.family("ledgermq_derived_damage_total", Kind::Counter, "Failed verifications of derived files.");
+        out.sample(&[], self.derived_damage.load(Ordering::Relaxed));
         out.family("ledgermq_unreadable_messages_total", Kind::Counter, "Failed reads of retained messages.");
         out.sample(&[], self.unreadable.load(Ordering::Relaxed));
         out.family(

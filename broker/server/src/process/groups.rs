@@ -71,13 +71,21 @@ pub async fn open(
     let waiters = Arc::new(Waiters::new(Arc::clone(&shared.waiters)));
     let observer = Arc::new(WakeLongPolls(Arc::clone(&waiters)));
     let every_bytes = config.storage.checkpoint_interval_bytes;
+    let (maps, metrics) = (Arc::clone(&shared.maps), Arc::clone(&shared.metrics));
     let make_state = move |derived_dir| {
         let state = StateConfig {
             group: id,
             directory: Some(derived_dir),
             checkpoints: CheckpointMode::Background { every_bytes },
         };
-        BrokerState::open(state, observer.clone())
+        BrokerState::open(state, observer.clone()).inspect(|state| {
+            if members(&maps, id).len() == 1 {
+                state.set_sole_replica();
+            }
+            if state.opened_damaged() {
+                metrics.derived_state_damaged();
+            }
+        })
     };
     let group_config = GroupConfig {
         cluster: config.cluster.name.clone(),

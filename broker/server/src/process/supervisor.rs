@@ -7,6 +7,7 @@
 //! |---|---|
 //! | the replica does not open | the error is logged and shown by `/readyz`; retried every [`OPEN_RETRY`] |
 //! | a fault, and the log is marked for repair | the group is closed and opened again, which repairs it ([`repair`](super::repair)) |
+//! | a file of the derived state is damaged | likewise; opening rebuilds the state, or else repairs the replica |
 //! | the replica is incomplete, and the group can replace it | likewise; the intact log is opened again if no leader confirms the replacement |
 //! | the old replica is still in use after [`CLOSE_WITHIN`] | the process exits: a late write could reach the new directory |
 //! | any other fault (write, sync, apply) | the process exits: after a failed sync the page cache cannot be trusted |
@@ -74,10 +75,13 @@ impl Supervisor {
             let fault;
             (fault, is_incomplete) = tokio::select! {
                 biased;
+                damage = hosted.state().damaged() => (damage.to_owned(), false),
                 fault = hosted.group().fault() => (fault.to_string(), false),
                 reason = admin::needs_replacement(&self.node, &hosted) => (reason, true),
             };
-            if !is_incomplete && !repair::is_marked(&self.shared.data_dir, hosted.id()) {
+            if hosted.state().damage().is_some() {
+                self.shared.metrics.derived_state_damaged();
+            } else if !is_incomplete && !repair::is_marked(&self.shared.data_dir, hosted.id()) {
                 self.fail(&fault);
                 return self.close(hosted, disk, tasks).await;
             }

@@ -1,16 +1,38 @@
 //! An extent: what one tail or run has of one queue, in ascending order of offsets. It is never empty.
+//!
+//! After [damage](crate::damage) to its run, it appears to end early.
 
 use super::span::{Single, Span};
-use crate::runs::partition_point;
+use crate::runs::{Rows, Table};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Extent<'a> {
     /// In a tail, with the first offset.
     Singles(u64, &'a [Single]),
     Spans(&'a [Span]),
-    /// In a run, with the first offset.
-    StoredSingles(u64, &'a [u8]),
-    StoredSpans(&'a [u8]),
+    StoredSingles(Stored<'a>),
+    StoredSpans(Stored<'a>),
+}
+
+/// The rows `start..start + len` of a run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stored<'a> {
+    pub(super) table: &'a Table,
+    pub(super) start: usize,
+    pub(super) len: usize,
+    /// The first offset. A lane may have a gap there.
+    pub(super) first: u64,
+}
+
+impl<'a> Stored<'a> {
+    fn count(self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let found = self.table.rows().search(self.start..self.start + self.len, is_before);
+        found.map_or(self.len, |row| row - self.start)
+    }
+
+    fn row<'r>(self, rows: &'r mut Option<Rows<'a>>, index: usize) -> Option<&'r [u8]> {
+        rows.get_or_insert_with(|| self.table.rows()).get(self.start + index)
+    }
 }
 
 impl Extent<'_> {
@@ -19,8 +41,7 @@ impl Extent<'_> {
         match self {
             Self::Singles(_, entries) => entries.len(),
             Self::Spans(spans) => spans.len(),
-            Self::StoredSingles(_, bytes) => bytes.len() / Single::BYTES,
-            Self::StoredSpans(bytes) => bytes.len() / Span::BYTES,
+            Self::StoredSingles(stored) | Self::StoredSpans(stored) => stored.len,
         }
     }
 
@@ -30,8 +51,9 @@ impl Extent<'_> {
 
     pub(crate) fn first(self) -> u64 {
         match self {
-            Self::Singles(first, _) | Self::StoredSingles(first, _) => first,
-            Self::Spans(_) | Self::StoredSpans(_) => self.span(0).first,
+            Self::Singles(first, _) => first,
+            Self::Spans(spans) => spans[0].first,
+            Self::StoredSingles(stored) | Self::StoredSpans(stored) => stored.first,
         }
     }
 
@@ -39,49 +61,56 @@ impl Extent<'_> {
         if self.has_only_singles() {
             self.first() + self.len() as u64
         } else {
-            self.span(self.len() - 1).end()
+            self.starting_at(self.len() - 1).next().map_or(self.first(), |last| last.end())
         }
     }
 
-    fn span(self, index: usize) -> Span {
-        match self {
-            Self::Singles(first, entries) => Span::single(first + index as u64, entries[index]),
-            Self::Spans(spans) => spans[index],
-            Self::StoredSingles(first, bytes) => {
-                Span::single(first + index as u64, Single::read(bytes, index * Single::BYTES))
-            }
-            Self::StoredSpans(bytes) => Span::read(bytes, index * Span::BYTES),
-        }
+    fn starting_at(self, index: usize) -> impl Iterator<Item = Span> {
+        let mut rows = None;
+        (index..self.len()).map_while(move |index| {
+            Some(match self {
+                Self::Singles(first, entries) => Span::single(first + index as u64, entries[index]),
+                Self::Spans(spans) => spans[index],
+                Self::StoredSingles(stored) => {
+                    Span::single(stored.first + index as u64, Single::read(stored.row(&mut rows, index)?, 0))
+                }
+                Self::StoredSpans(stored) => Span::read(stored.row(&mut rows, index)?, 0),
+            })
+        })
     }
 
     /// Returns the number of spans that lie wholly below `offset`.
     pub(crate) fn count_below(self, offset: u64) -> usize {
-        if self.has_only_singles() {
-            offset.saturating_sub(self.first()).min(self.len() as u64) as usize
-        } else {
-            partition_point(self.len(), |index| self.span(index).end() <= offset)
+        match self {
+            _ if offset <= self.first() => 0,
+            Self::Singles(..) | Self::StoredSingles(_) => {
+                (offset - self.first()).min(self.len() as u64) as usize
+            }
+            Self::Spans(spans) => spans.partition_point(|span| span.end() <= offset),
+            Self::StoredSpans(stored) => stored.count(|row| {
+                let span = Span::read(row, 0);
+                span.first.saturating_add(span.count.into()) <= offset
+            }),
         }
     }
 
     /// Returns the spans within `from..to`, clipped to that range.
     pub(crate) fn spans(self, from: u64, to: u64) -> impl Iterator<Item = Span> {
-        (self.count_below(from)..self.len()).map_while(move |index| self.span(index).clip(from, to))
+        self.starting_at(self.count_below(from)).map_while(move |span| span.clip(from, to))
     }
 
     /// Returns the first span within `from..to` that may have a message with `timestamp` or a later one.
     pub(crate) fn first_reaching(self, from: u64, to: u64, timestamp: i64) -> Option<Span> {
+        // Store times never decrease.
+        let is_early = |entry: &Single| Span::single(0, *entry).max_timestamp() < timestamp;
         let too_early = match self {
-            Self::StoredSpans(bytes) => {
-                partition_point(self.len(), |index| Span::read_reach(bytes, index * Span::BYTES) < timestamp)
-            }
+            Self::Singles(_, entries) => entries.partition_point(is_early),
             Self::Spans(_) => 0,
-            // Store times never decrease.
-            Self::Singles(..) | Self::StoredSingles(..) => {
-                partition_point(self.len(), |index| self.span(index).max_timestamp() < timestamp)
-            }
+            Self::StoredSingles(stored) => stored.count(|row| is_early(&Single::read(row, 0))),
+            Self::StoredSpans(stored) => stored.count(|row| Span::read_reach(row, 0) < timestamp),
         };
-        (too_early.max(self.count_below(from))..self.len())
-            .map_while(|index| self.span(index).clip(from, to))
+        self.starting_at(too_early.max(self.count_below(from)))
+            .map_while(|span| span.clip(from, to))
             .find(|span| span.max_timestamp() >= timestamp)
     }
 }

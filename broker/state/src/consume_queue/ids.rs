@@ -10,6 +10,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use bytes::{Buf as _, BufMut, Bytes, BytesMut};
+use ledgermq_common::Newer;
 use ledgermq_common::clock::UnixMillis;
 
 use crate::applied::window::WindowEntry;
@@ -55,7 +56,15 @@ pub(crate) fn read_ids_file(path: &Path, visit: impl FnMut(WindowEntry)) -> io::
     visit_ids(&File::open(path)?, visit)
 }
 
-/// The same of an open file, from its start.
+/// Whether the file is damaged or missing, which is logged.
+pub(crate) fn is_ids_file_lost(path: &Path) -> bool {
+    let Err(error) = read_ids_file(path, drop) else { return false };
+    tracing::error!(target: crate::LOG_TARGET, file = %path.display(), %error, "failed to read message ids");
+    Newer::of(&error).is_none()
+        && matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound)
+}
+
+/// Like [`read_ids_file`], for an open file, from its start.
 pub(crate) fn visit_ids(mut file: &File, mut visit: impl FnMut(WindowEntry)) -> io::Result<u64> {
     let damaged = |part| io::Error::from(FileKind::Ids.damaged(part));
     let body_bytes = file.metadata()?.len().checked_sub(LIST_HEADER_BYTES as u64);

@@ -158,7 +158,7 @@ impl ConsumeQueueIndex {
 
 impl QueueView {
     /// Returns the spans in order, and the offset up to which they are all that the part has. Outside a lane they end
-    /// early where an offset is missing.
+    /// early where an offset is missing. After [damage](crate::damage) the offset does not advance.
     pub(crate) fn read(self) -> (Vec<Span>, u64) {
         let Self { part: Part { key, from, to }, spans_max, sealed, active } = self;
         let spans = match sealed {
@@ -171,7 +171,11 @@ impl QueueView {
                     next = span.end();
                     is_next
                 };
-                stored.chain(active).take(spans_max).take_while(follows).collect()
+                let spans = stored.chain(active).take(spans_max).take_while(follows).collect();
+                if sealed.check_damage().is_err() {
+                    return (Vec::new(), from);
+                }
+                spans
             }
         };
         let is_whole_lane = key.is_lane() && spans.len() < spans_max;

@@ -21,12 +21,13 @@ use std::io::{self, Seek as _, SeekFrom, Write as _};
 
 use bytes::Bytes;
 
-use super::extent::Extent;
+use super::extent::{Extent, Stored};
 use super::span::{Single, Span};
 use super::{QueueKey, SealedParts};
+use crate::damage::Origin;
 use crate::derived_files::{FileKind, UnusableFile};
 use crate::list_file::Output;
-use crate::runs::{RunFile, partition_point, u32_at, u64_at};
+use crate::runs::{RunFile, Table, u32_at, u64_at};
 
 /// Releases below feature level 3 read only this version, and their groups have no spans.
 const MAGIC_WITHOUT_SPANS: [u8; 8] = *b"LMQRUN01";
@@ -34,6 +35,8 @@ const MAGIC: [u8; 8] = *b"LMQRUN02";
 const HEADER_BYTES: usize = 64;
 const EXTENT_BYTES: usize = 32;
 const OF_SPANS: u64 = 1 << 63;
+/// A lookup searches the directory of every run, so its blocks are small.
+const DIRECTORY_BLOCK_ROWS: usize = 4;
 /// Held at once while a run is written.
 const BLOCK_BYTES: usize = 256 * 1024;
 
@@ -41,9 +44,9 @@ const BLOCK_BYTES: usize = 256 * 1024;
 #[derive(Debug, Clone)]
 pub(crate) struct Run {
     image: Bytes,
-    extents: usize,
-    entries: usize,
-    spans: usize,
+    directory: Table<DIRECTORY_BLOCK_ROWS>,
+    entries: Table,
+    spans: Table,
 }
 
 /// Writes one run of the entries of `sealed`. `keep` returns the first offset to keep of a queue, or `None` to drop the
@@ -53,7 +56,7 @@ pub(crate) fn write_run(
     sealed: &SealedParts,
     keep: &dyn Fn(QueueKey) -> Option<u64>,
 ) -> io::Result<Option<Bytes>> {
-    let in_runs = sealed.runs.iter().flat_map(|run| (0..run.extents).map(|number| run.key_at(number)));
+    let in_runs = sealed.runs.iter().flat_map(|run| run.extents().map(|(key, _)| key));
     let mut keys: Vec<QueueKey> = in_runs.chain(sealed.tails.iter().flat_map(|tail| tail.keys())).collect();
     keys.sort_unstable();
     keys.dedup();
@@ -66,6 +69,7 @@ pub(crate) fn write_run(
         for extent in sealed.extents(key, min).filter(|extent| extent.end() > min) {
             let from = extent.first().max(min);
             let (first, end) = range.unwrap_or((from, from));
+            sealed.check_damage()?;
             assert!(from == end || key.is_lane(), "the parts of a queue's index have no gap between them");
             range = Some((first, extent.end()));
             len += (extent.len() - extent.count_below(min)) as u64;
@@ -104,6 +108,7 @@ pub(crate) fn write_run(
         }
     }
     flush(&mut block)?;
+    sealed.check_damage()?;
 
     let mut header = Vec::with_capacity(HEADER_BYTES);
     header.extend_from_slice(if spans == 0 { &MAGIC_WITHOUT_SPANS } else { &MAGIC });
@@ -123,7 +128,7 @@ pub(crate) fn write_run(
 impl RunFile for Run {
     const KIND: FileKind = FileKind::Index;
 
-    fn check(image: Bytes) -> Result<Self, UnusableFile> {
+    fn check_from(image: Bytes, origin: &Origin) -> Result<Self, UnusableFile> {
         let damaged = |part| FileKind::Index.damaged(part);
         let header = image.get(..HEADER_BYTES).ok_or(damaged("length"))?;
         let magic = if header.starts_with(&MAGIC_WITHOUT_SPANS) { &MAGIC_WITHOUT_SPANS } else { &MAGIC };
@@ -134,9 +139,16 @@ impl RunFile for Run {
             count.checked_mul(each).and_then(|bytes| bytes.checked_add(start)).ok_or(damaged("header"))
         };
         let directory_end = behind(HEADER_BYTES, extents, EXTENT_BYTES)?;
-        if behind(behind(directory_end, entries, Single::BYTES)?, spans, Span::BYTES)? != image.len() {
+        let entries_end = behind(directory_end, entries, Single::BYTES)?;
+        if behind(entries_end, spans, Span::BYTES)? != image.len() {
             return Err(damaged("length"));
         }
+        let run = Self {
+            directory: Table::new(image.slice(HEADER_BYTES..directory_end), EXTENT_BYTES, origin),
+            entries: Table::new(image.slice(directory_end..entries_end), Single::BYTES, origin),
+            spans: Table::new(image.slice(entries_end..), Span::BYTES, origin),
+            image: image.clone(),
+        };
         let directory = image.get(HEADER_BYTES..directory_end).ok_or(damaged("length"))?;
         if crc32c::crc32c(directory) != u32_at(header, 24) {
             return Err(damaged("directory"));
@@ -144,27 +156,26 @@ impl RunFile for Run {
         if crc32c::crc32c(image.get(directory_end..).ok_or(damaged("length"))?) != u32_at(header, 28) {
             return Err(damaged("entries"));
         }
-        Ok(Self { image, extents, entries, spans })
+        Ok(run)
     }
 
     fn len(&self) -> usize {
-        self.entries + self.spans
+        self.entries.len() + self.spans.len()
+    }
+
+    fn image(&self) -> &Bytes {
+        &self.image
+    }
+
+    fn origin(&self) -> &Origin {
+        self.entries.origin()
     }
 }
 
 impl Run {
     /// Entries that `keep` accepts, at or above the offset it names.
     pub(crate) fn kept_len(&self, keep: &dyn Fn(QueueKey) -> Option<u64>) -> usize {
-        let live = |number| {
-            let extent = self.extent_at(number);
-            keep(self.key_at(number)).map_or(0, |min| extent.len() - extent.count_below(min))
-        };
-        (0..self.extents).map(live).sum()
-    }
-
-    /// The bytes of the file.
-    pub(crate) fn image(&self) -> &Bytes {
-        &self.image
+        self.extents().filter_map(|(key, extent)| Some(extent.len() - extent.count_below(keep(key)?))).sum()
     }
 
     /// The offsets of a queue that are here: first and count.
@@ -173,24 +184,25 @@ impl Run {
     }
 
     pub(super) fn find(&self, key: QueueKey) -> Option<Extent<'_>> {
-        let number = partition_point(self.extents, |number| self.key_at(number) < key);
-        (number < self.extents && self.key_at(number) == key).then(|| self.extent_at(number))
+        let (mut rows, len) = (self.directory.rows(), self.directory.len());
+        let number = rows.search(0..len, |row| u64_at(row, 0) < key.get()).filter(|number| *number < len)?;
+        let (found, extent) = self.decode_row(rows.get(number)?);
+        (found == key).then_some(extent)
     }
 
-    fn key_at(&self, number: usize) -> QueueKey {
-        QueueKey::from_number(u64_at(&self.image, HEADER_BYTES + number * EXTENT_BYTES))
+    fn extents(&self) -> impl Iterator<Item = (QueueKey, Extent<'_>)> {
+        let mut rows = self.directory.rows();
+        (0..self.directory.len()).map_while(move |number| Some(self.decode_row(rows.get(number)?)))
     }
 
-    fn extent_at(&self, number: usize) -> Extent<'_> {
-        let field = |at: usize| u64_at(&self.image, HEADER_BYTES + number * EXTENT_BYTES + at);
-        let (position, len) = (field(16) as usize, (field(24) & !OF_SPANS) as usize);
-        let entries_at = HEADER_BYTES + self.extents * EXTENT_BYTES;
-        let items = |start: usize, each: usize| &self.image[start + position * each..][..len * each];
-        if field(24) & OF_SPANS == 0 {
-            Extent::StoredSingles(field(8), items(entries_at, Single::BYTES))
-        } else {
-            Extent::StoredSpans(items(entries_at + self.entries * Single::BYTES, Span::BYTES))
-        }
+    fn decode_row(&self, row: &[u8]) -> (QueueKey, Extent<'_>) {
+        let [key, first, start, len] = [0, 8, 16, 24].map(|at| u64_at(row, at));
+        let stored = |table| Stored { table, first, start: start as usize, len: (len & !OF_SPANS) as usize };
+        let extent = match len & OF_SPANS {
+            0 => Extent::StoredSingles(stored(&self.entries)),
+            _ => Extent::StoredSpans(stored(&self.spans)),
+        };
+        (QueueKey::from_number(key), extent)
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Checkpoint {
 pub(crate) enum MetaStoreError {
     #[error("the checkpoint is damaged: {reason}")]
     Damaged { reason: String },
+    #[error("the process exited while the checkpoint was being opened")]
+    Interrupted,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -42,7 +44,7 @@ impl From<MetaStoreError> for io::Error {
     fn from(error: MetaStoreError) -> Self {
         match error {
             MetaStoreError::Io(error) => error,
-            damaged @ MetaStoreError::Damaged { .. } => Self::other(damaged),
+            other => Self::other(other),
         }
     }
 }

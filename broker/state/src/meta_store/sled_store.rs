@@ -92,7 +92,7 @@ impl SledStore {
         if self.database.is_none() {
             let marker = self.parent.join(LOADING_MARKER);
             if marker.exists() {
-                return Err(damaged("the process exited while the store was being opened"));
+                return Err(MetaStoreError::Interrupted);
             }
             self.check_room(OPENING_BYTES)?;
             fs::write(&marker, b"")?;

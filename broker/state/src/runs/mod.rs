@@ -7,7 +7,7 @@
 //! | active tail | memory, under the state lock | by apply |
 //!
 //! Runs are derived. A run is written whole and synced before the checkpoint that names it commits, and it is
-//! verified in full when it is opened.
+//! verified in full when it is opened. Each read verifies its blocks again ([`Table`]).
 //!
 //! | Owner | Format of a run | A run is deleted when |
 //! |---|---|---|
@@ -16,6 +16,7 @@
 //! | [`timers`](crate::timers) | [`SortedRun`] | its timers have fired |
 
 mod sorted;
+mod table;
 
 use std::fs::File;
 use std::io;
@@ -26,10 +27,12 @@ use bytes::Bytes;
 
 use crate::applied::Applied;
 use crate::consume_queue::run::Run;
+use crate::damage::{Damage, Origin};
 use crate::derived_files::{DerivedFile, FileKind, UnusableFile, map};
 use crate::key_index::KeyRun;
 use crate::timers::TimerRun;
 pub(crate) use sorted::{Entry, SortedRun, Source, merge, write_sorted};
+pub(crate) use table::{Rows, Table};
 
 /// This many runs of one size class are merged into one of the next.
 const RUNS_MERGED: usize = 8;
@@ -42,13 +45,42 @@ const RUN_ENTRIES_MAX: usize = 16 * 1024 * 1024;
 pub(crate) trait RunFile: Sized {
     const KIND: FileKind;
 
-    fn check(image: Bytes) -> Result<Self, UnusableFile>;
+    fn check_from(image: Bytes, origin: &Origin) -> Result<Self, UnusableFile>;
 
     /// Returns the number of entries.
     fn len(&self) -> usize;
 
-    fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self::check(map(&File::open(path)?)?)?)
+    /// Returns the bytes of the file, which may have changed since they were verified.
+    fn image(&self) -> &Bytes;
+
+    fn origin(&self) -> &Origin;
+
+    /// For bytes that no state looks entries up in.
+    fn check(image: Bytes) -> Result<Self, UnusableFile> {
+        Self::check_from(image, &Origin::default())
+    }
+
+    fn open(path: &Path, damage: &Arc<Damage>) -> io::Result<Self> {
+        let origin = Origin { path: path.to_owned(), damage: Arc::clone(damage) };
+        Ok(Self::check_from(map(&File::open(path)?)?, &origin)?)
+    }
+}
+
+impl<R: RunFile, T> Sealed<R, T> {
+    /// Fails if a file of the state was found damaged. All runs share the report.
+    pub(crate) fn check_damage(&self) -> io::Result<()> {
+        self.runs.first().map_or(Ok(()), |run| run.origin().damage.check())
+    }
+
+    /// Verifies the runs in full, and returns their bytes.
+    pub(crate) fn images(&self) -> io::Result<Vec<Bytes>> {
+        let verified = |run: &Arc<R>| {
+            let Origin { path, damage } = run.origin();
+            R::check(run.image().clone())
+                .inspect_err(|error| damage.report(format!("{}: {error}", path.display())))?;
+            Ok(run.image().clone())
+        };
+        self.runs.iter().map(verified).collect()
     }
 }
 
@@ -95,18 +127,31 @@ pub(crate) struct RunSet {
 
 impl RunSet {
     /// Verifies `image` and adds it as the newest run of its kind.
-    pub(crate) fn add(&mut self, file: DerivedFile, image: Bytes) -> Result<(), UnusableFile> {
+    pub(crate) fn add(
+        &mut self,
+        file: DerivedFile,
+        image: Bytes,
+        origin: &Origin,
+    ) -> Result<(), UnusableFile> {
         match file.kind {
-            FileKind::Index => self.index.push((file.number, Arc::new(Run::check(image)?))),
-            FileKind::Timers => self.timers.push((file.number, Arc::new(TimerRun::check(image)?))),
-            FileKind::Keys => self.keys.push((file.number, Arc::new(KeyRun::check(image)?))),
+            FileKind::Index => self.index.push((file.number, Arc::new(Run::check_from(image, origin)?))),
+            FileKind::Timers => {
+                self.timers.push((file.number, Arc::new(TimerRun::check_from(image, origin)?)))
+            }
+            FileKind::Keys => self.keys.push((file.number, Arc::new(KeyRun::check_from(image, origin)?))),
             FileKind::Ids => return Err(file.kind.damaged("expected a run")),
         }
         Ok(())
     }
 
-    pub(crate) fn open(&mut self, file: DerivedFile, directory: &Path) -> io::Result<()> {
-        Ok(self.add(file, map(&File::open(file.path_in(directory))?)?)?)
+    pub(crate) fn open(
+        &mut self,
+        file: DerivedFile,
+        directory: &Path,
+        damage: &Arc<Damage>,
+    ) -> io::Result<()> {
+        let origin = Origin { path: file.path_in(directory), damage: Arc::clone(damage) };
+        Ok(self.add(file, map(&File::open(&origin.path)?)?, &origin)?)
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = DerivedFile> {

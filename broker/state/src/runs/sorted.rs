@@ -7,7 +7,8 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{RunFile, partition_point, u32_at, u64_at};
+use super::{RunFile, Table, u32_at, u64_at};
+use crate::damage::Origin;
 use crate::derived_files::{FileKind, UnusableFile};
 use crate::list_file::{LIST_HEADER_BYTES, ListWriter, Output};
 
@@ -32,18 +33,20 @@ pub(crate) trait Entry: Copy + Ord {
 #[derive(Debug)]
 pub(crate) struct SortedRun<E: Entry> {
     image: Bytes,
+    entries: Table,
     horizon: Option<E::Horizon>,
 }
 
 impl<E: Entry> RunFile for SortedRun<E> {
     const KIND: FileKind = E::KIND;
 
-    fn check(image: Bytes) -> Result<Self, UnusableFile> {
+    fn check_from(image: Bytes, origin: &Origin) -> Result<Self, UnusableFile> {
         let (header, entries) = image.split_at_checked(LIST_HEADER_BYTES).ok_or(E::KIND.damaged("length"))?;
         E::KIND.check_header(header, &E::MAGIC)?;
         if u64_at(header, 8).checked_mul(E::BYTES as u64) != Some(entries.len() as u64) {
             return Err(E::KIND.damaged("length"));
         }
+        let table = Table::new(image.slice(LIST_HEADER_BYTES..), E::BYTES, origin);
         if crc32c::crc32c(entries) != u32_at(header, 16) {
             return Err(E::KIND.damaged("entries"));
         }
@@ -54,20 +57,23 @@ impl<E: Entry> RunFile for SortedRun<E> {
             }
             horizon = horizon.max(Some(entry.horizon()));
         }
-        Ok(Self { image, horizon })
+        Ok(Self { image, entries: table, horizon })
     }
 
     fn len(&self) -> usize {
-        (self.image.len() - LIST_HEADER_BYTES) / E::BYTES
+        self.entries.len()
+    }
+
+    fn image(&self) -> &Bytes {
+        &self.image
+    }
+
+    fn origin(&self) -> &Origin {
+        self.entries.origin()
     }
 }
 
 impl<E: Entry> SortedRun<E> {
-    /// Returns the bytes of the file.
-    pub(crate) fn image(&self) -> &Bytes {
-        &self.image
-    }
-
     /// Returns the greatest horizon of the entries.
     pub(crate) fn horizon(&self) -> Option<E::Horizon> {
         self.horizon
@@ -75,17 +81,16 @@ impl<E: Entry> SortedRun<E> {
 
     /// Returns the entries from the first for which `is_before` is false, in ascending order.
     pub(crate) fn starting_at(&self, is_before: impl Fn(E) -> bool) -> impl Iterator<Item = E> {
-        (partition_point(self.len(), |at| is_before(self.entry(at)))..self.len()).map(|at| self.entry(at))
+        let mut rows = self.entries.rows();
+        let first = rows.search(0..self.len(), |row| is_before(E::read(row))).unwrap_or(self.len());
+        (first..self.len()).map_while(move |at| rows.get(at).map(E::read))
     }
 
     /// Returns the entries for which `is_before` is true, in descending order.
     pub(crate) fn before(&self, is_before: impl Fn(E) -> bool) -> impl Iterator<Item = E> {
-        (0..partition_point(self.len(), |at| is_before(self.entry(at)))).rev().map(|at| self.entry(at))
-    }
-
-    fn entry(&self, position: usize) -> E {
-        let at = LIST_HEADER_BYTES + position * E::BYTES;
-        E::read(self.image.get(at..at + E::BYTES).expect("inside a verified run"))
+        let mut rows = self.entries.rows();
+        let end = rows.search(0..self.len(), |row| is_before(E::read(row))).unwrap_or(0);
+        (0..end).rev().map_while(move |at| rows.get(at).map(E::read))
     }
 }
 

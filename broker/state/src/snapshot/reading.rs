@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use super::*;
 use crate::arriving::Arriving;
-use crate::consume_queue::ids::{read_id, read_ids_file};
+use crate::consume_queue::ids::{is_ids_file_lost, read_id, read_ids_file};
 use crate::consume_queue::run::Run;
 use crate::runs::{Entry, Numbered};
 
@@ -68,6 +68,7 @@ pub(crate) fn receive(
                 for file in named.files {
                     let path = shared.file(named.by, file);
                     match file.kind {
+                        FileKind::Ids if arriving.gives_up_ids() && is_ids_file_lost(&path) => {}
                         FileKind::Ids => {
                             read_ids_file(&path, |id| applied.window.insert(id))?;
                         }

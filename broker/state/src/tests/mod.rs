@@ -7,6 +7,7 @@ mod batch;
 mod batch_steps;
 mod compaction;
 mod contested_locks;
+mod damage;
 mod dead_letters;
 mod delivery;
 mod delivery_steps;

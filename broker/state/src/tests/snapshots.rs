@@ -13,13 +13,13 @@ use crate::list_file::Output;
 use crate::runs::write_sorted;
 
 /// A replica as it is in a group: Raft has said where the snapshots are.
-struct Node {
-    place: tempfile::TempDir,
-    replica: Replica,
-    topic: TopicId,
+pub(super) struct Node {
+    pub(super) place: tempfile::TempDir,
+    pub(super) replica: Replica,
+    pub(super) topic: TopicId,
     sent: u32,
     /// As Raft keeps them.
-    kept: Vec<(LogIndex, Vec<u8>)>,
+    pub(super) kept: Vec<(LogIndex, Vec<u8>)>,
 }
 
 impl Node {
@@ -27,7 +27,7 @@ impl Node {
         Self::with(Log::default())
     }
 
-    fn with(log: Log) -> Self {
+    pub(super) fn with(log: Log) -> Self {
         let place = tempfile::tempdir().expect("a directory");
         let mut replica = Replica::open(Some(&place.path().join("derived")), log);
         replica.state.snapshots_kept(&place.path().join("snapshots"), Vec::new()).expect("opened");
@@ -40,20 +40,20 @@ impl Node {
         state.snapshots_kept(&self.place.path().join("snapshots"), kept).expect("told");
     }
 
-    fn send(&mut self, messages: u32) {
+    pub(super) fn send(&mut self, messages: u32) {
         for number in self.sent..self.sent + messages {
             self.replica.send(self.topic, &[message(number % 2, &format!("{number}"))]);
         }
         self.sent += messages;
     }
 
-    fn delay(&mut self, id: &str) {
+    pub(super) fn delay(&mut self, id: &str) {
         let deliver_at = self.replica.now.saturating_add_ms(3_600_000);
         let delayed = [(deliver_at, message(0, id))];
         self.replica.propose_bytes(encode_delayed(self.replica.now, self.topic, &delayed));
     }
 
-    fn snapshot(&mut self) -> (EntryId, Vec<u8>) {
+    pub(super) fn snapshot(&mut self) -> (EntryId, Vec<u8>) {
         let (id, stream) = self.replica.state.snapshot().expect("a snapshot");
         let (id, snapshot) = (id.expect("entries"), read(stream));
         self.kept.push((id.index, snapshot.clone()));
@@ -70,14 +70,14 @@ impl Node {
     }
 
     /// A state in the same place.
-    fn reopened(&self) -> Arc<BrokerState> {
+    pub(super) fn reopened(&self) -> Arc<BrokerState> {
         let derived = self.place.path().join("derived");
         let state = BrokerState::open(config(Some(&derived)), Arc::new(NobodyWaits)).expect("open");
         self.tell_kept(&state);
         state
     }
 
-    fn apply_rest(&self, state: &Arc<BrokerState>) -> StateDigest {
+    pub(super) fn apply_rest(&self, state: &Arc<BrokerState>) -> StateDigest {
         let replica =
             Replica { state: Arc::clone(state), log: self.replica.log.clone(), now: self.replica.now };
         replica.replay();
@@ -91,7 +91,7 @@ fn read(mut stream: impl Read) -> Vec<u8> {
     bytes
 }
 
-fn stream(bytes: &[u8]) -> SnapshotReader {
+pub(super) fn stream(bytes: &[u8]) -> SnapshotReader {
     Box::new(Cursor::new(bytes.to_vec()))
 }
 
@@ -208,7 +208,7 @@ fn a_snapshot_of_a_newer_release_is_refused_by_name_and_keeps_its_files() {
     state.close().expect("closed");
 }
 
-fn for_peer(node: &Node, snapshot: &[u8]) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn for_peer(node: &Node, snapshot: &[u8]) -> io::Result<Option<Vec<u8>>> {
     let made = node.replica.state.snapshot_for_peer(stream(snapshot), snapshot.len() as u64)?;
     let Some((mut made, announced)) = made else { return Ok(None) };
     let mut bytes = Vec::new();
