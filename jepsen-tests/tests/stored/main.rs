@@ -1,8 +1,9 @@
-//! Stored data in real processes: the archives of earlier releases (`data/README.md`).
+//! Stored data in real processes: the archives of earlier releases (`data/README.md`), and damaged files.
 
 mod archives;
 mod compaction;
 mod copies;
+mod damage;
 #[expect(dead_code, reason = "the tests of the broker use the rest of it")]
 #[path = "../../../broker/server/tests/broker/kafka/client.rs"]
 mod kafka;
