@@ -88,6 +88,13 @@ where
                 damage @ (OpenGroupError::Store(OpenError::Corrupt { .. })
                 | OpenGroupError::StateBehindLog { .. }),
             ) => damage,
+            // The log opened, and a later step of the start read a corrupt part of it.
+            Err(damage)
+                if !matches!(damage, OpenGroupError::Store(_) | OpenGroupError::Contested { .. })
+                    && self.config.store.directory.join(REPAIR_MARKER).exists() =>
+            {
+                damage
+            }
             Err(error) => return Err(with_causes(&error)),
         };
         let group = self.name;

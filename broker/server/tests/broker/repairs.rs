@@ -95,6 +95,27 @@ fn corruption_found_at_run_time_is_repaired_in_the_same_process() {
 }
 
 #[test]
+fn corruption_found_while_raft_starts_is_repaired_by_that_start() {
+    let mut cluster = Cluster::start(3);
+    let follower = cluster.follower();
+    let node = &mut cluster.nodes[follower];
+    Runtime::new().expect("a runtime").block_on(async {
+        let (client, body) = (Client::connect(&node.client_addr()).await, "x".repeat(1 << 20));
+        for number in 0..34 {
+            client.send(message("t", &number.to_string(), &body)).await;
+        }
+    });
+    eventually("a second segment", || node.hosted().group().has_finished_segments().then_some(()));
+    node.shut_down();
+    flip_bit(&first_segment(node, 1), IN_FIRST_ENTRY);
+    std::fs::remove_file(first_segment(node, 1).with_extension("points")).expect("removed");
+
+    node.start_checking(|error| assert!(!error.contains("corrupt"), "{error}"));
+    node.wait_ready();
+    assert!(is_set_aside(node, 1));
+}
+
+#[test]
 fn a_node_forwards_requests_for_a_group_that_fails_to_open() {
     let mut cluster = Cluster::start_with(3, add_second_group);
     let node = &mut cluster.nodes[0];

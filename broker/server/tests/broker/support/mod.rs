@@ -99,6 +99,11 @@ impl Cluster {
 
 impl Node {
     pub fn start(&mut self) {
+        self.start_checking(|_| {});
+    }
+
+    /// `check` sees the error of each failed attempt.
+    pub fn start_checking(&mut self, check: impl Fn(&str)) {
         assert!(self.running.is_none(), "it runs already");
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -111,6 +116,7 @@ impl Node {
                 Ok(broker) => Some(broker),
                 Err(error) => {
                     eprintln!("node {}: {error}", self.config.node.id);
+                    check(&error.to_string());
                     None
                 }
             }
