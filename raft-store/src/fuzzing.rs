@@ -125,7 +125,7 @@ fn table_position(at: u64, index: u64) -> LogPosition {
 
 /// A part as it is written, to start from.
 pub fn a_table_part() -> Vec<u8> {
-    let point = |index, at| Point { index: LogIndex(index), at: PhysicalOffset(at), verified: false };
+    let point = |index, at| Point { index: LogIndex(index), at: PhysicalOffset(at) };
     let points = vec![point(11, 4096), point(200, 300_000)];
     let terms = vec![EntryId { term: Term(3), index: LogIndex(40) }];
     let memberships = vec![EntryId { term: Term(3), index: LogIndex(41) }];

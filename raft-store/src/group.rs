@@ -243,7 +243,7 @@ impl Group {
     }
 
     /// Bytes of the CommitLog, at a position an [`crate::AppliedEntry`] named. From memory where it
-    /// is young, else from a map of the file: call it where a page fault may block, or after [`Self::load`].
+    /// is young, else a verified copy from the file: call it where a page fault may block, or after [`Self::load`].
     pub fn read(&self, at: PhysicalOffset, len: u32) -> Result<Bytes, ReadError> {
         self.inner.store.read_bytes(at, len)
     }

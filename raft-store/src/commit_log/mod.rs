@@ -30,11 +30,13 @@ use crate::tail_cache::{CachedEntry, TailCache};
 pub mod lookup;
 pub mod read;
 pub mod read_ahead;
+mod records;
 pub mod recovery;
 pub mod scrub;
 pub mod stats;
 
 use read_ahead::ReadAhead;
+use records::Checksums;
 use recovery::Recovered;
 use stats::WriteCounters;
 
@@ -53,6 +55,7 @@ pub struct CommitLog {
     pub disk_room: Arc<LogRoom>,
     inner: Mutex<Inner>,
     read_ahead: ReadAhead,
+    checksums: Checksums,
     /// Segments whose table of points is complete in memory and not on the disk.
     unsaved_tables: Mutex<Vec<Arc<Segment>>>,
     flushed: watch::Sender<Option<EntryId>>,
@@ -131,6 +134,7 @@ impl CommitLog {
             config,
             inner: Mutex::new(inner),
             read_ahead: ReadAhead::default(),
+            checksums: Checksums::default(),
             unsaved_tables: Mutex::default(),
             flushed: watch::Sender::new(recovered.end.last),
             fault: watch::Sender::new(None),

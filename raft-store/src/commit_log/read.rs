@@ -1,10 +1,9 @@
 //! Reading: the tail cache first, else the flushed part of a segment.
 //!
 //! What consensus reads comes as copies, a bounded piece with one read of the disk, so that nobody waits
-//! for a page later who must not. Message bytes for consumers are mapped.
+//! for a page later who must not.
 //!
-//! Nothing read from a file is handed out unverified: entries are checked one by one, message bytes
-//! once per region of the segment (see `segment::points`).
+//! Everything read from a file is a verified copy: entries here, and parts of them in [`super::records`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,8 +14,6 @@ use ledgermq_common::{LogIndex, PhysicalOffset};
 use super::{CommitLog, Inner};
 use crate::frame::FrameHeader;
 use crate::position::LogPosition;
-use crate::segment::cursor::Stability;
-use crate::segment::points::POINT_INTERVAL_BYTES;
 use crate::segment::{FrameCursor, Point, Segment};
 use crate::store::{ReadError, StoredEntry};
 
@@ -29,17 +26,7 @@ pub(super) struct Place {
     pub(super) segment: Arc<Segment>,
     /// The log in this segment ends here: at the next segment, or at what is flushed.
     pub(super) end: LogPosition,
-    applied: Option<LogIndex>,
     pub(super) generation: u64,
-}
-
-impl Place {
-    fn stability(&self, index: LogIndex) -> Stability {
-        match self.applied {
-            Some(applied) if index <= applied => Stability::Stable,
-            _ => Stability::Copied,
-        }
-    }
 }
 
 pub(super) enum Lookup<T> {
@@ -80,7 +67,7 @@ impl CommitLog {
             },
             |place| {
                 is_cold();
-                self.read_message(place, at, len)
+                self.read_record(place, at, len)
             },
         )
     }
@@ -190,57 +177,11 @@ impl CommitLog {
                 id: header.id,
                 leader_node: header.leader_node,
                 kind: header.kind,
-                payload: cursor.payload(&header, Stability::Copied)?,
+                payload: cursor.payload(&header)?,
                 payload_at: header.payload_at(),
             });
         }
         Ok(entries)
-    }
-
-    pub(super) fn read_message(
-        &self,
-        place: &Place,
-        at: PhysicalOffset,
-        len: u32,
-    ) -> Result<Bytes, ReadError> {
-        let segment = &place.segment;
-        self.complete_points(place)?;
-        let (point, next) = {
-            let points = segment.points.read();
-            points.around_offset(at).unwrap_or_else(|| (start_of(segment), points.first()))
-        };
-        let end = at.get().saturating_add(u64::from(len));
-        if point.verified && next.is_some_and(|next| end <= next.at.get()) {
-            let position = segment.file_position(at);
-            return segment.file.map(position, len as usize).map_err(|source| io(segment, source));
-        }
-
-        // The whole region is verified once if it cannot change any more; else just this frame.
-        let settled =
-            next.filter(|next| place.applied.is_some_and(|applied| next.index.get() <= applied.get()));
-        let stop = settled.map_or(place.end.at, |next| next.at);
-        let piece_bytes = stop.get().saturating_sub(point.at.get()).min(POINT_INTERVAL_BYTES) as usize;
-        let mut cursor = FrameCursor::reading(segment, self.name, point.at, point.index, piece_bytes);
-        let mut found = None;
-        while cursor.at() < stop {
-            let header = cursor.step()?;
-            let inside =
-                header.payload_at() <= at && end <= header.payload_at().get() + u64::from(header.payload_len);
-            if inside || settled.is_some() {
-                let payload = cursor.payload(&header, place.stability(header.id.index))?;
-                if inside {
-                    let from = usize::try_from(at.get() - header.payload_at().get()).unwrap_or(usize::MAX);
-                    found = Some(payload.slice(from..from + len as usize));
-                }
-            }
-            if cursor.at() > at && settled.is_none() {
-                break;
-            }
-        }
-        if settled.is_some() {
-            segment.points.write().set_verified(point.at);
-        }
-        found.ok_or(ReadError::Beyond { at, len })
     }
 }
 
@@ -286,17 +227,13 @@ impl Inner {
         let end = next.map_or(self.flushed, |(_, next)| next.header.before);
         // Behind a cut the next segment is still listed until the writer has removed it.
         let end = if self.flushed.at < end.at { self.flushed } else { end };
-        Place { segment, end, applied: self.applied, generation: self.generation }
+        Place { segment, end, generation: self.generation }
     }
 }
 
 pub(super) fn start_of(segment: &Segment) -> Point {
     let header = &segment.header;
-    Point { index: header.before.next_index(), at: header.start, verified: false }
-}
-
-fn io(segment: &Segment, source: std::io::Error) -> ReadError {
-    ReadError::Io { file: segment.path.clone(), source }
+    Point { index: header.before.next_index(), at: header.start }
 }
 
 /// The header of the frame here, whose payload verifies and which continues the chain; steps behind it.
@@ -306,7 +243,7 @@ pub(super) fn step_verified(
     chain: u64,
 ) -> Result<FrameHeader, ReadError> {
     let header = cursor.step()?;
-    cursor.payload(&header, Stability::Copied)?;
+    cursor.payload(&header)?;
     match header.previous_chain == chain {
         true => Ok(header),
         false => Err(broken_chain(segment, header.at)),

@@ -1,6 +1,6 @@
 //! Brings old messages into the page cache on a blocking thread, so that a request thread does not wait for the disk.
 //!
-//! The log is divided into *chunks*. Loading one reads it, maps its pages and verifies its regions. A chunk is loaded
+//! The log is divided into *chunks*. Loading one reads it, maps its pages and finds its frames. A chunk is loaded
 //!
 //! - when a caller names records in it ([`CommitLog::load`]), or
 //! - when it lies just ahead of a reader that has visited neighbouring chunks.
@@ -22,7 +22,6 @@ use tokio::task::JoinHandle;
 
 use super::CommitLog;
 use super::read::Place;
-use crate::frame::HEADER_BYTES;
 use crate::store::ReadError;
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -196,15 +195,8 @@ impl CommitLog {
         }
         let segment = &place.segment;
         segment.file.load(segment.file_position(at), (end.get() - at.get()) as usize);
-        self.complete_points(place)?;
         while at < end {
-            let region = segment.points.read().around_offset(at);
-            let Some((point, Some(next))) = region else { break };
-            if !point.verified {
-                // Any read of a region verifies all of it.
-                self.read_message(place, PhysicalOffset(point.at.get() + HEADER_BYTES as u64), 0)?;
-            }
-            at = next.at;
+            at = self.load_region(place, at)?;
         }
         Ok(())
     }

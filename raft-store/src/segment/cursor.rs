@@ -25,14 +25,32 @@ pub struct FrameCursor<'a> {
     piece_bytes: usize,
 }
 
-/// Whether the bytes of an entry may still be overwritten.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stability {
-    /// Applied, so never cut: may be handed out as a mapping.
-    Stable,
-    /// A truncation could put other frames here, or nobody may wait for the disk who looks at the
-    /// bytes later: read with a read call.
-    Copied,
+/// Where a payload is, and the checksum that it was written with.
+#[derive(Debug, Clone, Copy)]
+pub struct Payload {
+    pub at: PhysicalOffset,
+    pub len: u32,
+    pub crc: u32,
+}
+
+impl Payload {
+    pub fn of(header: &FrameHeader) -> Self {
+        Self { at: header.payload_at(), len: header.payload_len, crc: header.payload_crc }
+    }
+
+    /// Turns a checksum mismatch into the error that names the frame.
+    pub fn check(self, is_intact: bool, segment: &Segment, index: LogIndex) -> Result<(), ReadError> {
+        if is_intact || defects::is_active(Defect::ReadUnverified) {
+            return Ok(());
+        }
+        let position = segment.file_position(self.at);
+        Err(ReadError::Corrupt {
+            file: segment.path.clone(),
+            from: position - HEADER_BYTES as u64,
+            to: position + u64::from(self.len),
+            why: format!("the payload checksum of entry {index} does not match"),
+        })
+    }
 }
 
 impl<'a> FrameCursor<'a> {
@@ -111,35 +129,20 @@ impl<'a> FrameCursor<'a> {
     }
 
     /// The payload of a frame this cursor read the header of, checked against its checksum.
-    pub fn payload(&self, header: &FrameHeader, stability: Stability) -> Result<Bytes, ReadError> {
+    pub fn payload(&self, header: &FrameHeader) -> Result<Bytes, ReadError> {
         let len = header.payload_len as usize;
         let position = self.segment.file_position(header.payload_at());
-        let payload = match stability {
-            Stability::Stable => self.segment.file.map(position, len),
-            Stability::Copied if self.has_payload(header) => {
-                let from = usize::try_from(position - self.piece_at).expect("inside the piece");
-                Ok(self.piece.slice(from..from + len))
+        let payload = if let Some(payload) = self.in_piece(position, len) {
+            self.piece.slice_ref(payload)
+        } else {
+            let mut copy = vec![0; len];
+            if self.segment.file.read_at(&mut copy, position).map_err(|source| self.io(source))? < len {
+                return Err(self.io(std::io::ErrorKind::UnexpectedEof.into()));
             }
-            Stability::Copied => {
-                let mut copy = vec![0; len];
-                match self.segment.file.read_at(&mut copy, position) {
-                    Ok(read) if read < len => Err(std::io::ErrorKind::UnexpectedEof.into()),
-                    Ok(_) => Ok(Bytes::from(copy)),
-                    Err(error) => Err(error),
-                }
-            }
-        }
-        .map_err(|source| self.io(source))?;
+            Bytes::from(copy)
+        };
         let is_intact = crc32c::crc32c(&payload) == header.payload_crc;
-        if !is_intact && !defects::is_active(Defect::ReadUnverified) {
-            let from = self.segment.file_position(header.at);
-            return Err(ReadError::Corrupt {
-                file: self.segment.path.clone(),
-                from,
-                to: position + len as u64,
-                why: format!("the payload checksum of entry {} does not match", header.id.index),
-            });
-        }
+        Payload::of(header).check(is_intact, self.segment, header.id.index)?;
         Ok(payload)
     }
 

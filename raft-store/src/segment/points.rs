@@ -6,8 +6,7 @@
 //! does not have is made again from the headers of the frames.
 //!
 //! A *region* is what lies between one point and the next, so one read from a point on finds any entry
-//! of its region. It is verified as a whole when a message of it is first read, so that later reads of
-//! message bytes inside it need no walk.
+//! of its region.
 
 use std::ops::Range;
 
@@ -18,7 +17,7 @@ use crate::machine::EntryId;
 use crate::position::LogPosition;
 use crate::store::EntryKind;
 
-/// Bytes of frames between two points; at 32 bytes a point, 128 MiB of memory for a TiB of log.
+/// Bytes of frames between two points; at 16 bytes a point, 64 MiB of memory for a TiB of log.
 pub const POINT_INTERVAL_BYTES: u64 = 256 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +25,6 @@ pub struct Point {
     pub index: LogIndex,
     /// Where the frame of that entry starts.
     pub at: PhysicalOffset,
-    /// Every frame from here to the next point was checked against its checksum.
-    pub verified: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +71,7 @@ impl PointTable {
     fn add(&mut self, id: EntryId, at: PhysicalOffset) {
         let due = self.points.last().is_none_or(|last| at.get() >= last.at.get() + POINT_INTERVAL_BYTES);
         if due {
-            self.points.push(Point { index: id.index, at, verified: false });
+            self.points.push(Point { index: id.index, at });
         }
         self.add_term(id);
     }
@@ -97,9 +94,6 @@ impl PointTable {
         self.points.retain(|point| point.at < to.at);
         self.terms.retain(|first| first.index < to.next_index());
         self.memberships.retain(|id| id.index < to.next_index());
-        if let Some(last) = self.points.last_mut() {
-            last.verified = false;
-        }
     }
 
     /// What the table says of the frames between two positions.
@@ -129,14 +123,6 @@ impl PointTable {
     /// The last point at or before the offset, and the one after it.
     pub fn around_offset(&self, at: PhysicalOffset) -> Option<(Point, Option<Point>)> {
         self.around(self.points.partition_point(|point| point.at <= at))
-    }
-
-    pub fn set_verified(&mut self, at: PhysicalOffset) {
-        if let Ok(found) = self.points.binary_search_by_key(&at, |point| point.at)
-            && let Some(point) = self.points.get_mut(found)
-        {
-            point.verified = true;
-        }
     }
 
     fn add_term(&mut self, id: EntryId) {
@@ -171,10 +157,9 @@ mod tests {
         assert_eq!(point.index, LogIndex(0));
         assert_eq!(table.term_of(LogIndex(399)), Some(Term(1)));
         assert_eq!(table.term_of(LogIndex(800)), Some(Term(3)));
-        table.set_verified(PhysicalOffset(4096 + 256 * 1024));
         table.cut(LogPosition { at: PhysicalOffset(4096 + 300 * 1024), last: Some(id(1, 299)), chain: 0 });
         let (point, next) = table.around_index(LogIndex(900)).unwrap();
-        assert_eq!((point.index, point.verified, next), (LogIndex(256), false, None));
+        assert_eq!((point.index, next), (LogIndex(256), None));
         assert_eq!(table.term_of(LogIndex(800)), Some(Term(1)), "the later terms are cut");
     }
 }

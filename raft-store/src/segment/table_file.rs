@@ -138,6 +138,12 @@ pub fn load(disk: &dyn Disk, segment: &Segment, log: LogName, end: LogPosition) 
     let file = disk.open(&path_beside(&segment.path)).ok();
     let bytes = file.as_deref().and_then(|file| read(file).ok()).unwrap_or_default();
     let mut parts = linked_parts(&bytes, segment.start(), end);
+    let (covered, behind) = parts.last().map_or((segment.start(), 0), |(part, behind)| (part.upto, *behind));
+    let rest = bytes.get(behind as usize..).unwrap_or_default();
+    if covered.at < end.at && !rest.is_empty() && Part::decode(rest).is_none() {
+        let file = path_beside(&segment.path);
+        tracing::warn!(file = %file.display(), "the entry table of a segment is damaged or torn; rebuilding it");
+    }
     while let Some((last, _)) = parts.last()
         && !is_in_log(segment, log, last.upto, end)
     {
@@ -241,11 +247,7 @@ impl Part {
                 .collect()
         };
         let points = items(HEAD_BYTES, terms_at);
-        let points = points.map(|(index, at)| Point {
-            index: LogIndex(index),
-            at: PhysicalOffset(at),
-            verified: false,
-        });
+        let points = points.map(|(index, at)| Point { index: LogIndex(index), at: PhysicalOffset(at) });
         let (terms, memberships) = (ids(terms_at, memberships_at), ids(memberships_at, crc_at));
         let table = PointTable::of(points.collect(), terms, memberships);
         let part = Self {
@@ -284,7 +286,7 @@ mod tests {
     fn part(from: LogPosition, upto: LogPosition) -> Part {
         let index = from.next_index();
         let id = EntryId { term: Term(1 + index.get() / 10), index };
-        let point = Point { index, at: from.at, verified: false };
+        let point = Point { index, at: from.at };
         Part { from, upto, table: PointTable::of(vec![point], vec![id], vec![id]) }
     }
 

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::{LogIndex, PhysicalOffset};
-use ledgermq_raft_store::io::{Disk as _, SimulatedDisk};
+use ledgermq_raft_store::io::{Disk as _, RealDisk, SimulatedDisk};
 use ledgermq_raft_store::store::{LogStore, NewEntry, ReadError, StoreConfig, WriterSpawn};
 
 use crate::counting_disk::{CountingDisk, Counts};
-use crate::model::{DIRECTORY, append, assert_same, config, entry, identity, open_with, read_all};
+use crate::model::{
+    DIRECTORY, append, assert_same, config, entry, identity, open_with, read_all, segment_file,
+};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The header of a segment and its table of points.
@@ -152,7 +154,7 @@ async fn a_table_that_is_missing_damaged_or_of_another_log_is_made_again() {
 }
 
 #[tokio::test]
-async fn loaded_messages_need_no_further_verification_and_a_corrupt_one_still_fails() {
+async fn a_loaded_message_takes_one_read_and_a_corrupt_one_still_fails() {
     let disk = SimulatedDisk::new(1);
     let counts = Arc::<Counts>::default();
     let counting = Arc::new(CountingDisk { disk: disk.clone(), counts: Arc::clone(&counts) });
@@ -190,4 +192,75 @@ async fn a_table_goes_with_its_segment() {
     disk.create(&left).unwrap().write_at(b"left", 0).unwrap();
     drop(open_with(&disk, in_segments()).unwrap());
     assert!(!files_of(&disk, ".points").contains(&left));
+}
+
+fn varied(index: u64, term: u64, len: usize) -> NewEntry {
+    NewEntry { payload: (0..len as u64).map(|at| (at % 251 + term) as u8).collect(), ..entry(index, term, 0) }
+}
+
+#[tokio::test]
+async fn every_read_of_a_record_is_verified_and_costs_about_its_length() {
+    let disk = SimulatedDisk::new(1);
+    let (store, counts) = open_counting(&disk);
+    let entries = vec![varied(0, 1, 300), varied(1, 1, 0), varied(2, 1, 500_000), varied(3, 1, 4096)];
+    let places = append(&store, entries.clone()).await.unwrap();
+    store.applied(LogIndex(3));
+    let records = [
+        (0, 0, 300),
+        (0, 7, 9),
+        (2, 0, 1),
+        (2, 1000, 100),
+        (2, 2048, 1024),
+        (2, 499_990, 10),
+        (2, 9, 400_000),
+        (3, 4090, 6),
+    ];
+    for (number, from, len) in records {
+        let at = places[number].get() + from as u64;
+        let read = || store.read_bytes(PhysicalOffset(at), len as u32);
+        // Before the first read, and after it.
+        for flipped in [at, at + len as u64 - 1, at] {
+            disk.flip_bit(&segment_file(0), flipped, 0);
+            assert!(
+                matches!(read(), Err(ReadError::Corrupt { .. })),
+                "{len} bytes at {from} of entry {number}"
+            );
+            disk.flip_bit(&segment_file(0), flipped, 0);
+            assert!(read().unwrap() == entries[number].payload[from..from + len]);
+        }
+        counts.take();
+        read().unwrap();
+        assert!(counts.take().1 <= 2 * len as u64 + 2048);
+    }
+    for (at, len) in [(places[0].get() - 1, 2), (places[0].get() + 299, 2), (places[2].get() - 8, 4)] {
+        assert!(matches!(store.read_bytes(PhysicalOffset(at), len), Err(ReadError::Beyond { .. })));
+    }
+}
+
+#[tokio::test]
+async fn records_are_read_while_the_log_grows_and_after_it_was_truncated() {
+    let store = write(&SimulatedDisk::new(1), &long_log(1)).await;
+    for term in 1..3 {
+        for index in 1..4 {
+            let entry = varied(index, term, 9000 * term as usize);
+            let at = append(&store, vec![entry.clone()]).await.unwrap()[0];
+            assert_eq!(store.read_bytes(at, 10).unwrap(), entry.payload[..10]);
+        }
+        store.truncate_after(Some(LogIndex(0))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_record_that_was_read_does_not_change_with_its_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = StoreConfig { directory: directory.path().to_owned(), ..in_segments() };
+    let store = LogStore::open(config, identity(), Arc::new(RealDisk), WriterSpawn::Thread).unwrap();
+    let entries = long_log(600);
+    let at = append(&store, entries.clone()).await.unwrap()[5];
+    store.applied(LogIndex(599));
+    let read = store.read_bytes(at, 1000).unwrap();
+    let file = RealDisk.open(&directory.path().join(format!("{:020}.log", 0))).unwrap();
+    file.write_at(b"damage", at.get()).unwrap();
+    assert!(read == entries[5].payload);
+    assert!(matches!(store.read_bytes(at, 1000), Err(ReadError::Corrupt { .. })));
 }

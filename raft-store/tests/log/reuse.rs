@@ -153,7 +153,7 @@ async fn start_real(directory: &Path, reuse_window: Duration) -> LogStore {
 }
 
 #[tokio::test]
-async fn a_file_is_reused_unless_a_reader_or_a_hard_link_still_has_it() {
+async fn a_file_is_reused_unless_it_has_a_hard_link_and_a_reader_keeps_its_bytes() {
     for (has_reader, has_link) in [(false, false), (true, false), (false, true)] {
         let directory = tempfile::tempdir().unwrap();
         let store = start_real(directory.path(), Duration::from_secs(3600)).await;
@@ -171,7 +171,7 @@ async fn a_file_is_reused_unless_a_reader_or_a_hard_link_still_has_it() {
         store.applied(LogIndex(35));
 
         let third = real_segment(directory.path(), 2).metadata().unwrap();
-        assert_eq!(third.ino() == observer.metadata().unwrap().ino(), !has_reader && !has_link);
+        assert_eq!(third.ino() == observer.metadata().unwrap().ino(), !has_link);
         assert!(held.is_none_or(|held| held == vec![EXPIRED; ENTRY_BYTES]));
         assert!(!has_link || std::fs::read(&copy).unwrap() == before);
         // The page cache had the old contents.
