@@ -135,6 +135,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The oldest byte of the CommitLog the state still refers to; older segments may go.
     fn retained_from(&self) -> PhysicalOffset;
 
+    /// Fails unless this replica's own state refers to nothing below `below`, which is at most
+    /// [`Self::retained_from`]: another replica may have computed that offset. Called before the log is purged, on
+    /// a thread that may block.
+    fn check_unreferenced(&self, below: PhysicalOffset) -> std::io::Result<()> {
+        let _ = below;
+        Ok(())
+    }
+
     /// The nodes that the applied log wants in the group: a leader lets these in, and takes all others out.
     /// `None`: it lets in those of the configuration, and takes nobody out.
     fn roster(&self) -> Option<Vec<Member>> {

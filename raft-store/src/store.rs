@@ -517,6 +517,11 @@ impl LogStore {
         self.log.flushed()
     }
 
+    /// Resolves once the log has continued in a new segment. For one caller only.
+    pub(crate) async fn rolled(&self) {
+        self.log.rolled.notified().await;
+    }
+
     pub fn flushed_upto(&self) -> Option<EntryId> {
         self.log.flushed_upto()
     }
@@ -610,8 +615,13 @@ impl LogStore {
     }
 
     /// Likewise a piece of what is applied, while the log is in use.
-    pub(crate) fn scrub(&self, from: Option<LogPosition>, bytes_max: u64) -> Result<Scrubbed, ReadError> {
-        self.noting_rot(self.log.scrub(from, bytes_max))
+    pub(crate) fn scrub(
+        &self,
+        from: Option<LogPosition>,
+        last: LogIndex,
+        bytes_max: u64,
+    ) -> Result<Scrubbed, ReadError> {
+        self.noting_rot(self.log.scrub(from, last, bytes_max))
     }
 
     /// Writes what is queued, marks the superblock clean, stops the writer and gives the directory
@@ -682,9 +692,7 @@ impl LogStore {
             );
             return Ok(begin);
         };
-        let log = Arc::clone(&self.log);
-        let found = self.offload.run(move || log.position_behind(index).map_err(std::io::Error::other)).await;
-        match found {
+        match self.beside(move |store| store.noting_rot(store.log.position_behind(index))).await {
             Ok(Some(position)) => Ok(position),
             Ok(None) => Err(refuse(format!("entry {index} is not in the log"))),
             Err(error) => Err(refuse(error.to_string())),

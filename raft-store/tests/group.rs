@@ -4,6 +4,7 @@ mod cluster;
 mod elections;
 mod history;
 mod joining;
+mod upkeep;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -341,6 +342,7 @@ fn greedy() -> Retention {
         snapshot_every_bytes: 64 << 10,
         snapshots_kept_max: 3,
         purge_margin_entries: 500,
+        frees_promptly: false,
         scrub_interval_s: 0,
         check_interval_ms: 5,
     }

@@ -173,10 +173,10 @@ pub struct StorageSection {
     /// Maximum bytes of commands applied between two checkpoints of the derived state. Startup replays the
     /// log from the last checkpoint.
     pub checkpoint_interval_bytes: u64,
-    /// Bytes of log written between two snapshots of the state machine.
+    /// Maximum bytes of log written between two snapshots of the state machine.
     pub snapshot_interval_bytes: u64,
     /// Number of applied entries kept in the log before the snapshot, so that a slightly lagging replica can
-    /// catch up from the log.
+    /// catch up from the log. The margin keeps no segment that ended more than half a segment ago.
     pub purge_margin_entries: u64,
     /// Time in which the scrubber reads and verifies the whole log, to detect corruption in cold data while
     /// other replicas still have an intact copy. 0 disables scrubbing.

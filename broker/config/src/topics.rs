@@ -27,8 +27,8 @@ pub struct TopicsSection {
     /// How long messages are retained after they become visible, consumed or not. 0 retains them forever.
     /// `ledgermq admin topic set` overrides it for a topic.
     pub retention_s: u64,
-    /// Maximum log size of each broker group. The oldest messages beyond it are deleted, regardless of their
-    /// topic's retention. 0 means unlimited.
+    /// Disk space for the log segments of each broker group, including the preallocated one. The oldest
+    /// messages are deleted to stay within it, regardless of their topic's retention. 0 means unlimited.
     pub retention_bytes: u64,
     /// Interval between the retention checks of a broker group's leader.
     pub retention_check_ms: u64,

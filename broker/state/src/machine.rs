@@ -543,6 +543,10 @@ impl StateMachine for BrokerState {
         Some(nodes.map(|node| Member { node: NodeId(node.id), peer_addr: node.peer }).collect())
     }
 
+    fn check_unreferenced(&self, below: PhysicalOffset) -> io::Result<()> {
+        self.check_pins(below)
+    }
+
     /// What a leader found to be referred to no more, and the log says so.
     fn retained_from(&self) -> PhysicalOffset {
         self.applied.read().keeping.progress.released_below

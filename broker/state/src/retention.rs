@@ -201,15 +201,41 @@ impl BrokerState {
     }
 
     fn visible_before_the_last(&self, log_bytes: u64) -> Option<UnixMillis> {
+        let from = self.log_end().get().checked_sub(log_bytes)?;
+        self.applied_state().keeping.marks.time_before(PhysicalOffset(from))
+    }
+
+    /// Where the last applied command starts; somewhat less if none was applied since the state was opened.
+    pub fn log_end(&self) -> PhysicalOffset {
         let applied = self.applied_state();
-        let from = applied.applying_at.get().checked_sub(log_bytes)?;
-        applied.keeping.marks.time_before(PhysicalOffset(from))
+        applied.keeping.marks.marks.last().map_or(applied.applying_at, |(at, _)| applied.applying_at.max(*at))
+    }
+
+    /// How far expiry by size must go for the edge to reach `edge`: expiry moves by time marks, and the edge by
+    /// stretches. `None` if the log ends too soon after it.
+    pub fn expiry_reaching(&self, edge: PhysicalOffset) -> Option<PhysicalOffset> {
+        let applied = self.applied_state();
+        let mut marks = applied.keeping.marks.marks.iter();
+        let (_, reached) = marks.find(|(at, _)| floor(*at) >= edge)?;
+        marks.find(|(_, time)| time > reached).map(|(at, _)| *at)
+    }
+
+    /// Fails if this replica refers to a stretch below `below`, whatever a leader has released.
+    pub(crate) fn check_pins(&self, below: PhysicalOffset) -> std::io::Result<()> {
+        let pins = LogPins { end: below, ..self.log_pins() };
+        self.damage.check()?;
+        let Some(holder) = pins.holder().filter(|_| pins.edge() < floor(below)) else { return Ok(()) };
+        Err(std::io::Error::other(format!(
+            "a leader released the log below offset {below}, but this replica refers to offset {} ({holder:?}) and \
+             keeps its segments; check the disks of the other replicas",
+            pins.edge()
+        )))
     }
 
     /// What the log is kept for. Reads the first entry of every queue and every pending timer.
     pub fn log_pins(&self) -> LogPins {
         // What is referred to when this ends was referred to, or was the end of the log, now.
-        let end = self.applied_state().applying_at;
+        let end = self.log_end();
         let mut pins = LogPins { end, ..LogPins::default() };
         // In this order, because references go this way: what is owed becomes visible, and what is
         // visible becomes a dead letter. The other way round one that moves would be met nowhere.

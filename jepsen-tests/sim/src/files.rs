@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ledgermq_common::LogIndex;
 use ledgermq_raft_store::{SnapshotReader, StateMachine};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 pub struct StateFiles {
@@ -27,12 +28,19 @@ pub struct StateFiles {
     lost: AtomicU64,
     /// Until the state is made again.
     pub are_spoiled: AtomicBool,
+    /// The snapshots that failed to restore because of a spoiled file. The replica keeps them.
+    pub set_aside: Mutex<Vec<LogIndex>>,
 }
 
 impl StateFiles {
     pub fn new() -> Self {
         let place = TempDir::with_prefix("ledgermq-sim-").expect("a directory for temporary files");
-        Self { place, lost: AtomicU64::new(0), are_spoiled: AtomicBool::new(false) }
+        Self {
+            place,
+            lost: AtomicU64::new(0),
+            are_spoiled: AtomicBool::new(false),
+            set_aside: Mutex::default(),
+        }
     }
 
     pub fn of_state(&self) -> PathBuf {
@@ -46,6 +54,7 @@ impl StateFiles {
     pub fn lose_all(&self) {
         self.lose(&self.of_state());
         self.lose(&self.of_snapshots());
+        self.set_aside.lock().clear();
         self.are_spoiled.store(false, Ordering::SeqCst);
     }
 

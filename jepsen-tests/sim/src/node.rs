@@ -453,7 +453,12 @@ impl StateMachine for Witnessed {
     }
 
     fn restore(&self, applied: EntryId, snapshot: SnapshotReader) -> std::io::Result<()> {
-        self.inner.restore(applied, snapshot)?;
+        self.inner.restore(applied, snapshot).inspect_err(|_| {
+            if let Some(files) = self.files.as_ref().filter(|files| files.are_spoiled.load(Ordering::SeqCst))
+            {
+                files.set_aside.lock().push(applied.index);
+            }
+        })?;
         self.oracle.restored(self.node, applied.index);
         Ok(())
     }
@@ -463,14 +468,14 @@ impl StateMachine for Witnessed {
         let kept: Vec<Kept> = kept.into_iter().map(Kept::read).collect();
         self.inner.snapshots_kept(&files.of_snapshots(), kept.iter().map(Kept::again).collect())?;
         if files.are_spoiled.load(Ordering::SeqCst) {
-            // Until something is applied again, those that cannot be restored are still among them.
+            // Until something is applied again, it is not known which of them cannot be restored.
             let is_made_again = self.applied_at.load(Ordering::SeqCst) > 0;
             files.are_spoiled.store(!is_made_again, Ordering::SeqCst);
             if !is_made_again {
                 return Ok(());
             }
         }
-        for snapshot in kept {
+        for snapshot in kept.iter().filter(|kept| !files.set_aside.lock().contains(&kept.index)) {
             if let Err(error) = snapshot.check(&*self.inner) {
                 let (node, index) = (self.node, snapshot.index);
                 self.oracle

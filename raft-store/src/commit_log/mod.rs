@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ledgermq_common::{FeatureLevel, LogIndex, PhysicalOffset};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::frame::{self, FrameHeader, LogName};
 use crate::io::Disk;
@@ -53,6 +53,8 @@ pub struct CommitLog {
     pub room: Semaphore,
     /// ... and those the disk has.
     pub disk_room: Arc<LogRoom>,
+    /// Notified when the log continues in a new segment.
+    pub rolled: Notify,
     inner: Mutex<Inner>,
     read_ahead: ReadAhead,
     checksums: Checksums,
@@ -132,6 +134,7 @@ impl CommitLog {
             room: Semaphore::new(config.write_queue_bytes_max),
             disk_room,
             config,
+            rolled: Notify::new(),
             inner: Mutex::new(inner),
             read_ahead: ReadAhead::default(),
             checksums: Checksums::default(),
@@ -254,6 +257,7 @@ impl CommitLog {
 
     pub fn publish_segment(&self, segment: Arc<Segment>) {
         self.inner.lock().segments.insert(segment.base(), segment);
+        self.rolled.notify_one();
     }
 
     pub fn publish_released(&self, first_segment: PhysicalOffset) {

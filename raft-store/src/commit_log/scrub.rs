@@ -1,6 +1,8 @@
 //! Reads applied entries one after the other to see whether they still verify. Where nobody reads an old
 //! entry its rot is noticed when it is needed: on a follower, once it leads.
 
+use ledgermq_common::LogIndex;
+
 use super::CommitLog;
 use super::read::step_verified;
 use crate::position::LogPosition;
@@ -10,16 +12,21 @@ use crate::store::ReadError;
 /// How far a look went.
 #[derive(Debug)]
 pub struct Scrubbed {
-    /// Where the next one goes on; `None` if everything applied was seen.
+    /// Where the next one goes on; `None` if the last entry was seen.
     pub next: Option<LogPosition>,
     pub bytes: u64,
 }
 
 impl CommitLog {
-    /// Verifies applied entries behind `from`, some `bytes_max` of them. Begins with the oldest one where
+    /// Verifies some `bytes_max` of the entries after `from`, up to the applied entry `last`. Begins with the oldest if
     /// `from` was released. Nothing applied is cut, so what does not verify is corrupt; a log that a
     /// snapshot replaced meanwhile is told by its generation.
-    pub fn scrub(&self, from: Option<LogPosition>, bytes_max: u64) -> Result<Scrubbed, ReadError> {
+    pub fn scrub(
+        &self,
+        from: Option<LogPosition>,
+        last: LogIndex,
+        bytes_max: u64,
+    ) -> Result<Scrubbed, ReadError> {
         let mut position = from.unwrap_or_else(|| self.begin());
         let mut bytes = 0;
         while bytes < bytes_max {
@@ -28,7 +35,7 @@ impl CommitLog {
                 let inner = self.inner.lock();
                 // A leader applies what a majority has, and may not have it on its own disk yet.
                 let durable = inner.flushed.last.map(|last| last.index);
-                let Some(applied) = inner.applied.min(durable).filter(|applied| index <= *applied) else {
+                let Some(applied) = Some(last).min(durable).filter(|applied| index <= *applied) else {
                     return Ok(Scrubbed { next: None, bytes });
                 };
                 match inner.place_of_index(index) {

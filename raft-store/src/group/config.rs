@@ -82,6 +82,9 @@ pub struct Retention {
     /// The purge pointer stays at least this many entries behind the last applied one, so that a
     /// queued apply never meets a purged entry (openraft#2116).
     pub purge_margin_entries: u64,
+    /// Disk use follows the retained bytes: snapshots are also taken where segments begin, and the purge margin
+    /// keeps at most half a segment.
+    pub frees_promptly: bool,
     /// How often the schedule looks.
     pub check_interval_ms: u64,
     /// The whole log is read and verified once in so long; 0: never.
@@ -94,6 +97,7 @@ impl Default for Retention {
             snapshot_every_bytes: 1 << 30,
             snapshots_kept_max: 8,
             purge_margin_entries: 10_000,
+            frees_promptly: false,
             check_interval_ms: 1_000,
             scrub_interval_s: 0,
         }

@@ -20,10 +20,10 @@ use super::errors::OpenGroupError;
 use super::heartbeats::Heartbeats;
 use super::joining::{self, Admission, Joining, Peers};
 use super::proposals::{Proposals, hand_over};
-use super::recovery::{interrupted_installation, recover};
+use super::recovery::{interrupted_installation, recover, restore};
 use super::room::{RoomLimit, RoomWatch};
 use super::schedule::Schedule;
-use super::scrub::Scrub;
+use super::scrub::{self, Scrub};
 use super::scrub_snapshots::SnapshotScrub;
 use super::stalled_disk::{DiskPatience, StalledDisk};
 use super::watching::{forward_flushed, publish_fault, publish_leadership};
@@ -125,7 +125,7 @@ pub(super) async fn open(
         offload
             .run(move || {
                 let Some(snapshot) = catalog.newest() else { return Ok(()) };
-                machine.restore(boundary.id, snapshot.body())?;
+                restore(&catalog, &snapshot, &*machine)?;
                 file.store(&snapshot.head.membership)
             })
             .await?;
@@ -279,6 +279,9 @@ pub(super) async fn open(
     };
     tasks.spawn(room_watch.run(stopping_seen.clone()));
     let scrub = Scrub {
+        progress: Arc::clone(&progress),
+        disk: Arc::clone(&environment.disk),
+        file: config.store.directory.join(scrub::FILE_NAME),
         store: store.clone(),
         offload,
         interval: Duration::from_secs(config.retention.scrub_interval_s),

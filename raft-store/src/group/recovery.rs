@@ -6,6 +6,7 @@
 //! | a snapshot behind the end of the log | an installation was interrupted: the log goes on behind it, the state is restored from it |
 //! | state older than the log's first entry, or none although there is a snapshot | restored from the newest snapshot that verifies |
 //! | that snapshot is of a later version | refused by name |
+//! | that snapshot is damaged | it is set aside, and the next older one is tried; the next start tries it again |
 //! | a snapshot cannot be read | refused with its path; nothing is deleted |
 //! | state newer than the durable log | refused: the owner rebuilds the state ([`OpenGroupError::StateAheadOfLog`]) |
 //! | anything else | the state as it is; Raft applies what is committed behind it |
@@ -21,7 +22,7 @@ use crate::raft::log_storage::entry_from_store;
 use crate::raft::membership::MembershipFile;
 use crate::raft::predecessor::Own;
 use crate::raft::vocabulary::{Payload, StoredMembership};
-use crate::snapshot::SnapshotCatalog;
+use crate::snapshot::{SnapshotCatalog, SnapshotFile};
 use crate::store::{EntryKind, LogStore, ReadError, SnapshotBoundary};
 
 /// Payload bytes read at once by a scan.
@@ -78,17 +79,24 @@ fn restore_newest(
     machine: &dyn StateMachine,
 ) -> Result<Option<EntryId>, OpenGroupError> {
     for snapshot in catalog.newest_first() {
-        let id = snapshot.head.boundary.id;
-        match machine.restore(id, snapshot.body()) {
-            Ok(()) => return Ok(Some(id)),
-            Err(error) if Newer::of(&error).is_some() || lacks_room(&error) => return Err(error.into()),
-            Err(error) => {
-                catalog.discard(id.index, &error)?;
-                tracing::warn!(index = %id.index, %error, "failed to restore a snapshot; trying an older one");
-            }
+        if restore(catalog, &snapshot, machine)? {
+            return Ok(Some(snapshot.head.boundary.id));
         }
     }
     Ok(None)
+}
+
+/// Returns false if the snapshot is damaged, and sets it aside.
+pub(super) fn restore(
+    catalog: &SnapshotCatalog,
+    snapshot: &SnapshotFile,
+    machine: &dyn StateMachine,
+) -> std::io::Result<bool> {
+    match machine.restore(snapshot.head.boundary.id, snapshot.body()) {
+        Ok(()) => Ok(true),
+        Err(error) if Newer::of(&error).is_some() || lacks_room(&error) => Err(error),
+        Err(error) => catalog.set_aside(snapshot, error).map(|()| false),
+    }
 }
 
 /// The membership in force at `applied` when nobody wrote it down: the last one in the log, or that

@@ -1,7 +1,7 @@
 //! Verifies every snapshot and the files that it names, at the start and then once per scrub interval.
 //!
 //! A damaged snapshot is marked and stays on the disk. The log is never purged up to it, it is never sent,
-//! and if it is the newest one the schedule takes another.
+//! and if it is the newest one the schedule takes another. It is used again once it verifies.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;
@@ -21,15 +21,12 @@ pub(super) struct SnapshotScrub {
     pub(super) catalog: Arc<SnapshotCatalog>,
     pub(super) machine: Arc<dyn StateMachine>,
     pub(super) offload: Offload,
-    /// Zero: never.
+    /// Zero: only the snapshots that were set aside, at the start.
     pub(super) interval: Duration,
 }
 
 impl SnapshotScrub {
     pub(super) async fn run(self, mut stopping: watch::Receiver<bool>) {
-        if self.interval.is_zero() {
-            return;
-        }
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => {}
@@ -46,12 +43,18 @@ impl SnapshotScrub {
             let indexes: Vec<_> = snapshots.into_iter().rev().map(|file| file.index()).collect();
             for index in indexes {
                 let Some(file) = self.catalog.get(index) else { continue };
+                if self.interval.is_zero() && file.damage().is_none() {
+                    continue;
+                }
                 // Damage is logged where the snapshot is marked.
                 if let Err(error) = self.verify(&file, seconds_each).await
                     && file.damage().is_none()
                 {
                     tracing::error!(%index, %error, "failed to scrub a snapshot");
                 }
+            }
+            if self.interval.is_zero() {
+                return;
             }
             sleep_until(next).await;
         }
@@ -67,8 +70,12 @@ impl SnapshotScrub {
                 move || io::copy(&mut body.by_ref().take(piece), &mut io::sink()).map(|read| (body, read));
             let (rest, read) = self.offload.run(read).await?;
             if read < piece {
-                file.verified();
-                break;
+                let (catalog, file) = (Arc::clone(&self.catalog), file.clone());
+                let clear = move || {
+                    catalog.verified(&file);
+                    Ok(())
+                };
+                return self.offload.run(clear).await;
             }
             body = rest;
             sleep(Duration::from_secs(1) / PIECES_PER_S).await;

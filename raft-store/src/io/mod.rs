@@ -69,6 +69,10 @@ pub trait Disk: Debug + Send + Sync {
     fn space(&self, _directory: &Path) -> io::Result<Space> {
         Ok(Space { free_bytes: u64::MAX, total_bytes: u64::MAX })
     }
+    /// The size of the files below a directory; hard links count once. Zero if the disk does not say.
+    fn used_bytes(&self, _directory: &Path) -> io::Result<u64> {
+        Ok(0)
+    }
 }
 
 pub trait DiskFile: Debug + Send + Sync {
@@ -83,8 +87,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn reserve(&self, len: u64) -> io::Result<()>;
     /// Writes zeros, beyond the end of the file as well.
     fn zero_fill(&self, at: u64, len: u64) -> io::Result<()>;
-    /// The bytes `at .. at + len`, without a copy where the platform can. The range must exist and
-    /// must not be written again while the bytes are held.
+    /// The bytes `at .. at + len`, without a copy where the platform can. The range must exist.
+    /// The bytes change with the file, so only a verified copy of them may be interpreted or handed out.
     fn map(&self, at: u64, len: usize) -> io::Result<Bytes>;
 
     /// A hint that the range will be mapped soon. Blocks until its pages are in memory.

@@ -4,6 +4,7 @@
 //! when nobody holds its mapped bytes, so a mapped byte stays backed: the remaining cause of SIGBUS is a disk
 //! that cannot read it.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -77,8 +78,8 @@ impl RealFile {
             Some(mapping) => Arc::clone(mapping),
             None => {
                 // SAFETY: the mapping is read-only, and the directory lock keeps other processes that
-                // honour it away. The callers promise that the bytes of the range are neither changed nor
-                // cut off while they are held; the rest of the mapping is not looked at.
+                // honour it away. The callers promise that the range is not cut off while it is held, and
+                // only copy it or compute its checksum; the rest of the mapping is not looked at.
                 let mapping = unsafe { Mmap::map(&self.file)? };
                 if mapping.len() < to {
                     return Err(io::ErrorKind::UnexpectedEof.into());
@@ -154,6 +155,22 @@ impl Disk for RealDisk {
             Err(fs4::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(fs4::TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    fn used_bytes(&self, directory: &Path) -> io::Result<u64> {
+        let (mut directories, mut files) = (vec![directory.to_owned()], BTreeMap::new());
+        while let Some(directory) = directories.pop() {
+            for entry in std::fs::read_dir(directory)? {
+                let entry = entry?;
+                let metadata = entry.metadata()?;
+                if metadata.is_dir() {
+                    directories.push(entry.path());
+                } else {
+                    files.insert(metadata.ino(), metadata.len());
+                }
+            }
+        }
+        Ok(files.into_values().sum())
     }
 
     fn space(&self, directory: &Path) -> io::Result<Space> {
@@ -305,6 +322,17 @@ mod tests {
         assert_eq!(&file.map(8192, 6).unwrap()[..], b"second");
         assert_eq!(&first[..], b"first");
         assert_eq!(file.map(2 << 20, 1).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn used_bytes_count_hard_links_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        std::fs::create_dir(path("d")).unwrap();
+        std::fs::write(path("a"), [0; 10]).unwrap();
+        std::fs::write(path("d/b"), [0; 5]).unwrap();
+        std::fs::hard_link(path("a"), path("d/a")).unwrap();
+        assert_eq!(RealDisk.used_bytes(directory.path()).unwrap(), 15);
     }
 
     #[test]

@@ -106,7 +106,13 @@ impl BodyReader {
         Ok(self.at)
     }
 
+    /// After an error no byte of the piece is shown, and the next call reads it again.
     fn next_piece(&mut self) -> io::Result<()> {
+        let at = self.at;
+        self.read_piece().inspect_err(|_| (self.at, self.consumed) = (at, self.piece.len()))
+    }
+
+    fn read_piece(&mut self) -> io::Result<()> {
         let mut head = [0; PIECE_HEAD_BYTES];
         read_exact_at(&*self.file, &mut head, self.at)?;
         let [l0, l1, l2, l3, c0, c1, c2, c3] = head;

@@ -1,7 +1,7 @@
 //! The snapshot files of one replica: writing, finding, thinning and receiving them. Every call may
 //! block on the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +29,20 @@ const CHECKSUM_BYTES: usize = 4;
 const HEAD_BYTES_MAX: usize = 1 << 20;
 const NAME_PREFIX: &str = "snapshot-";
 const NAME_SUFFIX_UNFINISHED: &str = ".new";
+
+/// The name of the empty file which says that a snapshot is set aside.
+fn marker_name(index: LogIndex) -> String {
+    format!("damaged-{:020}", index.get())
+}
+
+/// The body of a snapshot whose head is damaged.
+struct NoBody;
+
+impl io::Read for NoBody {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(corrupt("the header is damaged"))
+    }
+}
 
 fn is_finished(name: &str) -> bool {
     name.starts_with(NAME_PREFIX) && !name.ends_with(NAME_SUFFIX_UNFINISHED)
@@ -105,11 +119,6 @@ impl SnapshotFile {
         read
     }
 
-    /// The snapshot and all files that it names were read without an error.
-    pub(crate) fn verified(&self) {
-        *self.damage.lock() = None;
-    }
-
     fn verify_body(&self) -> io::Result<()> {
         BodyReader::new(Arc::clone(&self.file), self.body_at).verify().map(drop)
     }
@@ -129,12 +138,18 @@ impl SnapshotFile {
         Ok(u64::from_le_bytes(bytes))
     }
 
-    /// Raw bytes of the file, for sending it.
+    /// Unverified bytes of the file, for tests and fuzzing.
     pub(crate) fn read_raw(&self, at: u64, len: usize) -> io::Result<Bytes> {
         let rest = usize::try_from(self.file_bytes.saturating_sub(at)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; len.min(rest)];
         read_exact_at(&*self.file, &mut bytes, at)?;
         Ok(bytes.into())
+    }
+
+    /// The verified head with its checksum, for sending it.
+    pub(super) fn encoded_head(&self) -> io::Result<Bytes> {
+        let head = self.noting_damage(read_head(&*self.file))?;
+        Ok([&head[..], &crc32c::crc32c(&head).to_le_bytes()].concat().into())
     }
 }
 
@@ -147,6 +162,8 @@ pub(crate) struct SnapshotCatalog {
     cluster: u64,
     kept_max: usize,
     finished: Mutex<BTreeMap<LogIndex, SnapshotFile>>,
+    /// Snapshots with a damaged head, by their file names, until the log is purged beyond them.
+    headless: Mutex<BTreeSet<LogIndex>>,
     /// Dropped from `finished`, but not yet durably removed from the disk.
     unremoved: Mutex<Vec<SnapshotFile>>,
     unfinished_made: AtomicU64,
@@ -171,6 +188,7 @@ impl SnapshotCatalog {
             cluster,
             kept_max: kept_max.max(2),
             finished: Mutex::new(BTreeMap::new()),
+            headless: Mutex::default(),
             unremoved: Mutex::default(),
             unfinished_made: AtomicU64::new(0),
             unread: None,
@@ -186,11 +204,17 @@ impl SnapshotCatalog {
             let path = catalog.directory.join(name);
             match catalog.open_file(&path) {
                 Ok(found) => {
+                    if names.contains(&marker_name(found.index())) {
+                        *found.damage.lock() =
+                            Some(format!("{}: an earlier start failed to restore it", path.display()));
+                    }
                     catalog.finished.lock().insert(found.head.boundary.id.index, found);
                 }
                 Err(error) if Newer::of(&error).is_some() => return Err(error),
                 Err(error) => {
                     tracing::warn!(file = %path.display(), %error, "a snapshot is not usable");
+                    let index = name.trim_start_matches(NAME_PREFIX).parse().ok();
+                    catalog.headless.lock().extend(index.map(LogIndex));
                     if !is_damage(&error) {
                         catalog.unread = Some(unreadable(&path, &error));
                     }
@@ -230,8 +254,10 @@ impl SnapshotCatalog {
 
     /// Lets the machine know whose files it has to keep.
     pub(crate) fn tell_kept(&self, machine: &dyn StateMachine) -> io::Result<()> {
-        let kept = self.finished.lock().iter().map(|(index, file)| (*index, file.body())).collect();
-        machine.snapshots_kept(&self.directory, kept)
+        let mut kept: BTreeMap<_, _> =
+            self.headless.lock().iter().map(|index| (*index, Box::new(NoBody) as SnapshotReader)).collect();
+        kept.extend(self.finished.lock().iter().map(|(index, file)| (*index, file.body())));
+        machine.snapshots_kept(&self.directory, kept.into_iter().collect())
     }
 
     pub(crate) fn newest(&self) -> Option<SnapshotFile> {
@@ -279,6 +305,18 @@ impl SnapshotCatalog {
             .map(|(_, file)| file.head.boundary)
             .find(|boundary| boundary.next_physical_offset <= edge)
             .map(|boundary| boundary.id)
+    }
+
+    /// The oldest undamaged snapshot that ends at or after `at`: the next place where the log can be cut.
+    pub(crate) fn oldest_beyond(&self, at: PhysicalOffset) -> Option<SnapshotBoundary> {
+        let finished = self.finished.lock();
+        let intact = finished.values().filter(|file| file.damage().is_none());
+        intact.map(|file| file.head.boundary).find(|boundary| boundary.next_physical_offset >= at)
+    }
+
+    /// What the snapshots and the files that they name take on the disk.
+    pub(crate) fn used_bytes(&self) -> io::Result<u64> {
+        self.disk.used_bytes(&self.directory)
     }
 
     /// Writes a snapshot; finished and durable on return. The log must be durable up to it already.
@@ -370,7 +408,8 @@ impl SnapshotCatalog {
             }
         }
         let finished = SnapshotFile { path, ..snapshot };
-        self.finished.lock().insert(index, finished.clone());
+        let replaced = self.finished.lock().insert(index, finished.clone());
+        replaced.inspect(|replaced| self.remove_marker(replaced));
         Ok(finished)
     }
 
@@ -379,8 +418,10 @@ impl SnapshotCatalog {
     /// newest and those the pointer may move to (`permitted`) always stay: openraft purges when no
     /// replication reads the log, which may be long after it was asked to, and a pointer without its
     /// snapshot gives a replica that starts there a newer one, without bytes its state refers to.
+    /// Damaged ones stay too, and do not count, until the pointer has passed them.
     /// Returns whether any were removed. After an error, the next call retries the removals.
     pub(crate) fn thin(&self, purged: Option<LogIndex>, permitted: &[LogIndex]) -> io::Result<bool> {
+        self.headless.lock().retain(|index| Some(*index) >= purged);
         let mut dropped = self.unremoved.lock();
         {
             let mut finished = self.finished.lock();
@@ -392,13 +433,18 @@ impl SnapshotCatalog {
             let below: Vec<_> =
                 finished.keys().copied().take_while(|index| Some(*index) < kept_from).collect();
             dropped.extend(below.into_iter().filter_map(|index| finished.remove(&index)));
-            while finished.len() > self.kept_max {
-                let indexes: Vec<_> = finished.keys().copied().collect();
-                let closest = indexes
+            loop {
+                let intact = finished.values().filter(|file| file.damage().is_none());
+                let ends: Vec<_> =
+                    intact.map(|file| (file.index(), file.head.boundary.next_physical_offset)).collect();
+                if ends.len() <= self.kept_max {
+                    break;
+                }
+                let closest = ends
                     .windows(3)
                     .filter_map(|window| match window {
-                        [before, middle, after] if !permitted.contains(middle) => {
-                            Some((after.get() - before.get(), *middle))
+                        [(_, before), (middle, _), (_, after)] if !permitted.contains(middle) => {
+                            Some((after.get().saturating_sub(before.get()), *middle))
                         }
                         _ => None,
                     })
@@ -409,6 +455,7 @@ impl SnapshotCatalog {
         }
         let some_went = !dropped.is_empty();
         for snapshot in dropped.iter() {
+            self.remove_marker(snapshot);
             match self.disk.remove(&snapshot.path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     let path = snapshot.path.display();
@@ -425,21 +472,34 @@ impl SnapshotCatalog {
         Ok(some_went)
     }
 
-    /// A snapshot that turned out to be unusable. One that is damaged, or lacks a file it names, is removed:
-    /// the next start would take it for one, and the log might be purged up to it.
-    /// Any other error is returned with the path, and the snapshot stays.
-    pub(crate) fn discard(&self, index: LogIndex, error: &io::Error) -> io::Result<()> {
-        let Some(snapshot) = self.get(index) else { return Ok(()) };
-        if !is_damage(error) {
+    /// Marks a snapshot that failed to restore because it is damaged or lacks a file. It keeps its name and its
+    /// files. The mark outlasts the process, so that the log is not purged up to it after the next start.
+    /// Any other error is returned with the path.
+    pub(crate) fn set_aside(&self, snapshot: &SnapshotFile, error: io::Error) -> io::Result<()> {
+        if !is_damage(&error) {
             let path = snapshot.path.display();
             return Err(io::Error::new(
                 error.kind(),
                 format!("cannot restore {path} with its files: {error}"),
             ));
         }
-        self.finished.lock().remove(&index);
-        self.disk.remove(&snapshot.path)?;
+        *snapshot.damage.lock() = Some(format!("{}: {error}", snapshot.path.display()));
+        tracing::error!(file = %snapshot.path.display(), %error, "failed to restore a snapshot, which is damaged or references a damaged file; it is set aside until it is intact");
+        self.disk.create(&self.directory.join(marker_name(snapshot.index())))?;
         self.disk.sync_directory(&self.directory)
+    }
+
+    /// The snapshot and all files that it names were read without an error.
+    pub(crate) fn verified(&self, snapshot: &SnapshotFile) {
+        self.remove_marker(snapshot);
+        *snapshot.damage.lock() = None;
+    }
+
+    fn remove_marker(&self, snapshot: &SnapshotFile) {
+        if snapshot.damage().is_some() {
+            // A marker that stays only makes the next start verify the snapshot again.
+            let _ = self.disk.remove(&self.directory.join(marker_name(snapshot.index())));
+        }
     }
 
     fn create_unfinished(&self) -> io::Result<(PathBuf, Arc<dyn DiskFile>)> {

@@ -34,8 +34,9 @@
 //! |---|---|
 //! | a file under a temporary name | removed |
 //! | a later version, whose magic ends with a greater number | refused by name, and everything is left as it is |
-//! | a head that does not verify, or of another group | left alone, not used, a warning |
-//! | a body that does not verify while it is restored | that snapshot is not used, the next older one is |
+//! | a head that does not verify, or of another group | left alone with its files, not used, a warning |
+//! | a body that does not verify while it is restored | that snapshot is set aside, and the next older one is used |
+//! | an empty file `damaged-<index>` | that snapshot was set aside: it is no base until the scrub has verified it |
 //! | a snapshot behind the end of the log | it was being installed: the log is made to go on behind it |
 //!
 //! A snapshot of our own is finished only after the log is durable up to its entry, because apply

@@ -40,7 +40,7 @@ impl Outgoing {
     /// None behind the end.
     pub(crate) fn next_bytes(&mut self) -> io::Result<Bytes> {
         if !std::mem::replace(&mut self.is_head_sent, true) {
-            return self.file.read_raw(0, self.file.head_bytes() as usize);
+            return self.file.encoded_head();
         }
         let mut bytes = Vec::new();
         self.framing.next(&mut self.body, &mut bytes)?;

@@ -301,7 +301,56 @@ fn a_snapshot_that_cannot_be_read_is_not_taken_for_a_damaged_one() {
     disk.deny_opening(Some(path.as_ref()));
     let error = open().expect_err("unreadable");
     assert!(error.to_string().contains(path), "{error}");
-    assert!(catalog.discard(LogIndex(5), &error).is_err() && catalog.newest().is_some());
+    assert!(catalog.set_aside(&catalog.newest().expect("written"), error).is_err());
+    assert_eq!(catalog.newest().expect("kept").damage(), None);
     disk.deny_opening(None);
     assert_eq!(read_all(&open().expect("opens").newest().expect("kept")).expect("verifies"), b"one");
+}
+
+#[test]
+fn a_snapshot_that_is_set_aside_is_neither_a_base_nor_thinned_out_until_it_verifies() {
+    let directory = tempfile::tempdir().expect("a place");
+    let first = catalog(directory.path());
+    for index in [10, 11, 12, 30, 40] {
+        first.write(head(index), &mut Cursor::new(body(10))).expect("written");
+    }
+    let damaged = |catalog: &SnapshotCatalog| catalog.get(LogIndex(11)).expect("it is kept");
+    first.set_aside(&damaged(&first), std::io::ErrorKind::InvalidData.into()).expect("set aside");
+    let cut =
+        |catalog: &SnapshotCatalog| catalog.oldest_beyond(PhysicalOffset(1001)).map(|at| at.id.index.get());
+    let second = catalog(directory.path());
+    second.thin(Some(LogIndex(10)), &[]).expect("thinned");
+    assert_eq!(cut(&second), Some(30));
+    second.verified(&damaged(&second));
+    assert_eq!([cut(&second), cut(&catalog(directory.path()))], [Some(11); 2]);
+}
+
+#[test]
+fn thinning_spreads_snapshots_by_bytes_and_not_by_entries() {
+    let directory = tempfile::tempdir().expect("a place");
+    let catalog = catalog(directory.path());
+    for (index, at) in [(1, 0), (2, 500), (500, 990), (1000, 1000)] {
+        let mut head = head(index);
+        head.boundary.next_physical_offset = PhysicalOffset(at);
+        catalog.write(head, &mut Cursor::new(body(10))).expect("written");
+    }
+    catalog.thin(None, &[]).expect("thinned");
+    assert!(catalog.get(LogIndex(2)).is_some() && catalog.get(LogIndex(500)).is_none());
+}
+
+#[test]
+fn damage_to_an_open_snapshot_is_neither_sent_nor_shown_by_a_repeated_read() {
+    let disk = crate::io::SimulatedDisk::new(1);
+    let catalog =
+        SnapshotCatalog::open(Arc::new(disk.clone()), "/s".into(), GroupId(3), 99, 3).expect("opens");
+    let file = catalog.write(head(5), &mut Cursor::new(body(100))).expect("written");
+    let path = Path::new("/s/snapshot-00000000000000000005");
+    disk.flip_bit(path, 50, 0);
+    Outgoing::new(file.clone(), &Doubles).expect("made").next_bytes().expect_err("a damaged head");
+    assert!(file.damage().is_some());
+    disk.flip_bit(path, file.head_bytes() + 20, 0);
+    let mut body = file.body();
+    for _ in 0..2 {
+        body.read(&mut [0; 100]).expect_err("a damaged piece");
+    }
 }

@@ -35,6 +35,8 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 pub struct Recorder {
     state: Mutex<Recorded>,
     pub retained_from: AtomicU64,
+    /// How many more times it says that it refers to released bytes.
+    pub objections: AtomicU64,
     write_backlog: Arc<AtomicU64>,
 }
 
@@ -102,6 +104,12 @@ impl StateMachine for Recorder {
         }
         *self.state.lock() = Recorded { applied: Some(applied), commands };
         Ok(())
+    }
+
+    fn check_unreferenced(&self, _: PhysicalOffset) -> std::io::Result<()> {
+        let objected =
+            self.objections.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+        objected.map_or(Ok(()), |_| Err(std::io::Error::other("referenced")))
     }
 
     fn retained_from(&self) -> PhysicalOffset {
@@ -364,6 +372,10 @@ impl Cluster {
         file.read_exact_at(&mut byte, place).expect("a byte");
         byte[0] ^= 1;
         file.write_all_at(&byte, place).expect("written");
+    }
+
+    pub fn directory(&self, at: usize) -> &Path {
+        &self.replicas[at].directory
     }
 
     pub fn refused(&self, at: usize) -> Option<String> {

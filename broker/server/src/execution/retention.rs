@@ -46,7 +46,7 @@ const CARRY_PAUSE: Duration = Duration::from_millis(20);
 pub struct RetentionSettings {
     /// How long a topic without a retention of its own keeps its messages; 0: for ever.
     pub retention_ms: u64,
-    /// What is visible longer than since the log had its last so many bytes goes as well; 0: no limit.
+    /// The disk space of the log, beyond which the oldest messages expire; 0: no limit.
     pub log_bytes_max: u64,
     pub check_interval_ms: u64,
     pub segment_bytes: u64,
@@ -95,7 +95,7 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
 async fn look_once(hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
     let settings = hosted.settings.retention;
     let now = hosted.now();
-    let log_bytes_max = (settings.log_bytes_max > 0).then_some(settings.log_bytes_max);
+    let log_bytes_max = super::size_limit::retained_bytes(hosted).await?;
     let plans =
         look_at(hosted, move |state| state.expiry_plan(now, settings.retention_ms, log_bytes_max)).await?;
     for plan in plans {
@@ -123,7 +123,8 @@ async fn look_once(hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
     let pins = if carries { look_at(hosted, BrokerState::log_pins).await? } else { pins };
     *hosted.last_look.lock() = LastLook { pins, holder: pins.holder() };
     // To the byte only where that deletes something: each such entry makes the log longer, too.
-    let wants_all = !hosted.has_room_for_messages() && hosted.group.has_finished_segments();
+    let wants_all = (!hosted.has_room_for_messages() && hosted.group.has_finished_segments())
+        || hosted.group.purge_waits_for_entries();
     let edge = if wants_all { pins.edge_of_full_log() } else { pins.edge() };
     let may_hold = hosted.has_room_for_messages() && edge > hosted.state.retention_view().released_below;
     let held =

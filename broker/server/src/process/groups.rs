@@ -24,7 +24,7 @@ use super::repair::Replica;
 use crate::config::{BrokerConfig, GroupEntry};
 use crate::execution::{
     Beside, EntryLimits, HostedGroup, Parts, RetentionSettings, Settings, TransactionSettings, WaiterCount,
-    Waiters, WakeLongPolls,
+    Waiters, WakeLongPolls, snapshots_kept_max,
 };
 use crate::metrics::Metrics;
 
@@ -103,6 +103,8 @@ pub async fn open(
             snapshot_every_bytes: config.storage.snapshot_interval_bytes,
             purge_margin_entries: config.storage.purge_margin_entries,
             scrub_interval_s: config.storage.scrub_interval_s,
+            frees_promptly: true,
+            snapshots_kept_max: snapshots_kept_max(config.topics.retention_bytes),
             ..Retention::default()
         },
         store: StoreConfig {

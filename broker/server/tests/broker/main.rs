@@ -8,6 +8,7 @@ mod dead_letters;
 mod delayed;
 mod departures;
 mod differing_filters;
+mod disk_use;
 mod encrypted_nodes;
 mod failover;
 mod full_disk;

@@ -203,6 +203,37 @@ fn a_limit_on_the_log_lets_go_what_was_visible_before_its_last_bytes() {
     assert!((13..=15).contains(&range.start), "{range:?}");
 }
 
+#[test]
+fn expiry_by_size_reaches_a_given_edge_also_in_a_state_that_was_just_restored() {
+    let mut bed = bed(None);
+    for number in 0..40 {
+        bed.send(0, &format!("{number}"));
+        bed.replica.pass_ms(u64::from(number % 3 == 0));
+        bed.fill(100_000);
+    }
+    let (applied, snapshot) = bed.replica.state.snapshot().expect("a snapshot");
+    bed.replica.state = Replica::in_memory().state;
+    bed.replica.state.restore(applied.expect("entries"), snapshot).expect("restored");
+    let (state, edge) = (&bed.replica.state, PhysicalOffset(SEGMENT + 5));
+    assert_eq!(state.expiry_reaching(state.log_end()), None);
+    let retained = state.log_end().get() - state.expiry_reaching(edge).expect("inside the log").get();
+    let plan = state.expiry_plan(bed.replica.now, 0, Some(retained)).remove(0);
+    bed.replica.propose(&Command::ExpireMessages(plan));
+    assert!((edge.get()..2 * SEGMENT).contains(&bed.release()));
+}
+
+#[test]
+fn a_replica_objects_to_the_release_of_a_message_that_it_retains() {
+    let mut bed = bed(None);
+    bed.fill(SEGMENT);
+    bed.send(0, "retained");
+    bed.fill(SEGMENT);
+    let [right, wrong] = [bed.release(), bed.end()].map(PhysicalOffset);
+    bed.replica.propose(&Command::ReleaseLog(ReleaseLog { below: wrong }));
+    bed.replica.state.check_unreferenced(right).expect("nothing is before the message");
+    bed.replica.state.check_unreferenced(wrong).expect_err("the message would be lost");
+}
+
 /// The promise of the issue: a half that is undecided is never removed, and its segment is not kept
 /// for ever for its sake.
 #[test]
