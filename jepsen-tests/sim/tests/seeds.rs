@@ -194,7 +194,7 @@ fn a_repeat_that_is_stored_again_by_a_new_generation_is_noticed() {
 
 #[test]
 fn a_log_that_is_released_under_what_is_owed_is_noticed() {
-    detects(Defect::OwedReleased, 41);
+    detects(Defect::OwedReleased, 79);
 }
 
 #[test]
