@@ -74,6 +74,7 @@ use super::sole_voter::Seat;
 use super::{Leadership, Member, status};
 use crate::machine::StateMachine;
 use crate::raft::history::History;
+use crate::raft::joint::change_members;
 use crate::raft::links::Links;
 use crate::raft::server::Raft;
 use crate::raft::vocabulary::{Membership, Node, Runtime};
@@ -337,9 +338,9 @@ impl Admission {
         };
         let raft = self.raft.clone();
         let changed = tokio::spawn(Runtime::scope(self.seed, async move {
-            let changed = raft.change_membership(change, false).await;
+            let changed = change_members(&raft, change).await;
             drop(alone);
-            changed.map(|_| ()).map_err(|error| ChangeMembersError::Refused { reason: error.to_string() })
+            changed.map_err(|error| ChangeMembersError::Refused { reason: error.to_string() })
         }));
         changed.await.unwrap_or(Err(ChangeMembersError::Stopped))
     }

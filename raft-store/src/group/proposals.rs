@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use ledgermq_common::NodeId;
 use openraft::errors::{ClientWriteError, Fatal};
-use openraft::raft::WriteResult;
+use openraft::raft::{WriteOption, WriteResult};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -94,7 +94,7 @@ pub(super) async fn hand_over(proposals: Arc<Proposals>, raft: Raft, contact: Ar
             }
             continue;
         }
-        match raft.client_write_many(commands).await {
+        match raft.client_write_many(commands, WriteOption::default()).await {
             Ok(outcomes) => {
                 tokio::spawn(answer(outcomes, proposers, node));
             }

@@ -29,13 +29,14 @@ use crate::store::LogStore;
 /// The interval between pre-vote rounds doubles at most so often, and never exceeds the election timeout.
 const ROUND_DOUBLINGS_MAX: u32 = 10;
 
-/// Responds to a vote or pre-vote request.
+/// Responds to a vote or pre-vote request. An older release sets `is_transfer` without naming the leader.
 pub(super) async fn handle_vote(
     raft: &Raft,
     store: &LogStore,
     contact: &Contact,
     mut request: VoteRequest<Consensus>,
     is_pre_vote: bool,
+    is_transfer: bool,
 ) -> Result<VoteResponse<Consensus>, RaftError<Consensus>> {
     let began = Instant::now();
     let _one_at_a_time = contact.voting.lock().await;
@@ -43,7 +44,9 @@ pub(super) async fn handle_vote(
     let vote = raft.with_raft_state(|state| *state.vote_ref()).await?;
     let last = store.last_id().map(log_id);
     let candidate = request.vote.leader_id;
-    if (is_pre_vote || !request.leadership_transfer) && contact.has_lease(&vote) {
+    // A delayed transfer of an earlier leader does not end the lease of the current one.
+    let is_authorized = request.leadership_transfer_from.map_or(is_transfer, |from| from >= vote);
+    if (is_pre_vote || !is_authorized) && contact.has_lease(&vote) {
         return Ok(VoteResponse::new(vote, last, false));
     }
     if is_pre_vote {
@@ -54,8 +57,8 @@ pub(super) async fn handle_vote(
         }
         return Ok(VoteResponse::new(vote, last, is_granted));
     }
-    // The lease was checked above. This flag makes openraft skip its own, and nothing else.
-    request.leadership_transfer = true;
+    // The lease was checked above. openraft skips its own only if this is the receiver's current vote.
+    request.leadership_transfer_from = Some(vote);
     let response = raft.vote(request).await?;
     if response.vote_granted {
         contact.voted(candidate.term, began.elapsed());

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `vocabulary` | type configuration, entry, payload, answer |
 //! | `membership` | the encoding of a membership and the file that remembers the applied one |
+//! | `joint` | changes of voters, by joint consensus |
 //! | `predecessor` | whom a membership means by the own node: this replica, or the one before it |
 //! | `log_storage` | openraft's log storage over [`crate::store::LogStore`] |
 //! | `state_machine` | openraft's state machine over [`crate::machine::StateMachine`] |
@@ -24,6 +25,7 @@
 pub(crate) mod contact;
 pub(crate) mod election;
 pub(crate) mod history;
+pub(crate) mod joint;
 pub(crate) mod links;
 pub(crate) mod log_storage;
 pub(crate) mod membership;

@@ -23,8 +23,8 @@ use ledgermq_proto::raft as proto;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft_rt::{BoxFuture, BoxStream};
 use parking_lot::Mutex;
@@ -163,15 +163,15 @@ impl RaftNetworkV2<Consensus> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<Consensus>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Consensus>, Error> {
-        Ok(self.heartbeat(request, option).await?.into())
+    ) -> Result<AppendResult<Consensus>, Error> {
+        self.heartbeat(request, option).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Consensus>, Error>>, Error>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Consensus>, Error>>, Error>>
     where
         S: Stream<Item = AppendEntriesRequest<Consensus>> + Send + Unpin + 'static,
     {
@@ -257,7 +257,7 @@ impl PeerClient {
         &mut self,
         request: AppendEntriesRequest<Consensus>,
         option: RPCOption,
-    ) -> Result<StreamAppendResult<Consensus>, Error> {
+    ) -> Result<AppendResult<Consensus>, Error> {
         let sent = Instant::now();
         let result = self.send_heartbeat(request, option.soft_ttl()).await;
         self.served.lock().insert(self.to.node.get(), sent);
@@ -268,13 +268,13 @@ impl PeerClient {
         &mut self,
         request: AppendEntriesRequest<Consensus>,
         timeout: Duration,
-    ) -> Result<StreamAppendResult<Consensus>, Error> {
+    ) -> Result<AppendResult<Consensus>, Error> {
         let sent = Instant::now();
         let message = wire::heartbeat_to_wire(request, self.to, self.contact.majority_lost_for());
         let response = within(timeout, self.links.control.heartbeat(message)).await?;
         self.rooms.heard(self.to.node, response.room_bytes);
         let result = wire::append_response_from_wire(response).map_err(malformed)?;
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             self.contact.responded(self.to.node.get(), Some(sent.elapsed()));
         }
         Ok(result)
@@ -284,7 +284,7 @@ impl PeerClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> impl Stream<Item = Result<StreamAppendResult<Consensus>, Error>> + Send + 's
+    ) -> impl Stream<Item = Result<AppendResult<Consensus>, Error>> + Send + 's
     where
         S: Stream<Item = AppendEntriesRequest<Consensus>> + Send + Unpin + 'static,
     {
@@ -303,7 +303,7 @@ impl PeerClient {
     async fn append_stream<S>(
         &mut self,
         mut input: S,
-    ) -> Result<impl Stream<Item = Result<StreamAppendResult<Consensus>, Error>> + Send + use<S>, Error>
+    ) -> Result<impl Stream<Item = Result<AppendResult<Consensus>, Error>> + Send + use<S>, Error>
     where
         S: Stream<Item = AppendEntriesRequest<Consensus>> + Send + Unpin + 'static,
     {
@@ -499,7 +499,7 @@ struct Answers {
 }
 
 impl Answers {
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<Consensus>, Error>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<Consensus>, Error>> {
         loop {
             let inbound = self.inbound.as_mut()?;
             let owed_before = self.sent.load(Ordering::Acquire) > self.received;
@@ -521,7 +521,7 @@ impl Answers {
                 *self.acknowledged.lock() = Some(entry_id(matched));
             }
             let result = match result {
-                Ok(Err(StreamAppendError::Conflict(at)))
+                Ok(Err(AppendError::Conflict { log_id: at, hint: _ }))
                     if defects::is_active(Defect::CommitWithoutQuorum) =>
                 {
                     Ok(Ok(Some(at)))

@@ -22,7 +22,7 @@ use ledgermq_proto::raft as proto;
 use ledgermq_proto::raft::raft_peer_server::{RaftPeer, RaftPeerServer};
 use openraft::Snapshot;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -228,7 +228,7 @@ impl RaftPeer for PeerServer {
         let mut request = request.into_inner();
         let sender = wire::address(request.to)?.identity;
         let port = self.port(request.to.take())?;
-        let is_pre_vote = request.is_pre_vote;
+        let (is_pre_vote, is_transfer) = (request.is_pre_vote, request.is_leadership_transfer);
         let mut request = wire::vote_request_from_wire(request)?;
         if !is_pre_vote {
             port.history.identity.adopt(sender).await?;
@@ -241,7 +241,8 @@ impl RaftPeer for PeerServer {
             request.last_log_id = request.last_log_id.max(port.store.last_id().map(log_id));
         }
         let response =
-            election::handle_vote(&port.raft, &port.store, &port.contact, request, is_pre_vote).await;
+            election::handle_vote(&port.raft, &port.store, &port.contact, request, is_pre_vote, is_transfer)
+                .await;
         let response = response.map_err(stopped)?;
         Ok(Response::new(wire::vote_response_to_wire(&response)))
     }
@@ -259,15 +260,14 @@ impl RaftPeer for PeerServer {
         port.history.check_leader(&vote, request.previous.map(Into::into)).await?;
         let mut request = wire::append_from_wire(request, Own::of(&port.store))?;
         let committed = request.leader_commit.as_ref().map(entry_id);
-        // openraft's unary answer to a match names no entry; a match confirms what was asked for.
-        let asked = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let asked = request.last_log_id();
         if defects::is_active(Defect::CommitUnchecked) && request.entries.is_empty() {
             request.prev_log_id = port.store.last_id().map(log_id);
         }
         port.contact.heard(&request.vote, Some(majority_lost_for));
         let response = port.raft.append_entries(request).await.map_err(stopped)?;
-        let result = response.into_stream_result(asked, asked);
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        let result = response.map(|_| asked);
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             *port.leader_spoke.lock() = Instant::now();
             port.history.followed(
                 &vote,
@@ -508,7 +508,7 @@ async fn settle_tail(port: &GroupPort, vote: Vote, inside: EntryId) -> Result<()
         entries: Vec::new(),
         leader_commit: Some(log_id(inside)),
     };
-    port.raft.append_entries(heartbeat).await.map_err(stopped)?;
+    let _ = port.raft.append_entries(heartbeat).await.map_err(stopped)?;
     let mut applied = port.raft.watch_apply_progress();
     let settled =
         applied.wait_until(|applied| applied.as_ref().is_some_and(|applied| applied.index >= tail.index));

@@ -23,7 +23,8 @@ use super::log_storage::PurgePermit;
 use super::membership::MembershipFile;
 use super::predecessor::Own;
 use super::vocabulary::{
-    CommittedLeaderId, Consensus, LogId, Node, Payload, SnapshotMeta, StoredMembership, entry_id, log_id,
+    CommittedLeaderId, Consensus, LogId, Membership, Payload, SnapshotMeta, StoredMembership, entry_id,
+    log_id,
 };
 use crate::defects::{self, Defect};
 use crate::group::GroupFault;
@@ -41,7 +42,7 @@ const APPLY_BATCH_BYTES_MAX: usize = 4 << 20;
 const ROOM_RETRY: Duration = Duration::from_millis(200);
 const BACKLOG_POLL: Duration = Duration::from_millis(2);
 
-pub(crate) type FinishedSnapshot = Snapshot<CommittedLeaderId, u64, Node, SnapshotFile>;
+pub(crate) type FinishedSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotFile>;
 
 /// What applying has reached; read by status, schedule and leadership.
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use openraft::impls::leader_id_std;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
 
+use super::joint::JointEdit;
 use super::membership::LoggedMembership;
 use crate::machine::{AnyAnswer, EntryId};
 use crate::store::ReplicaId;
@@ -23,8 +24,8 @@ pub(crate) type CommittedLeaderId =
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::Vote<leader_id_std::LeaderId<u64, u64>>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Node>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Node>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// What the membership says of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,6 +46,8 @@ impl openraft::RaftTypeConfig for Consensus {
     type R = AnyAnswer;
     type NodeId = u64;
     type Node = Node;
+    type Membership = Membership;
+    type MembershipEdit = JointEdit;
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = Vote;
@@ -102,8 +105,7 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = Command;
-    type NodeId = u64;
-    type Node = Node;
+    type Membership = Membership;
 
     fn blank() -> Self {
         Self::Blank
@@ -150,10 +152,6 @@ impl RaftEntry for Entry {
 
     fn log_id_parts(&self) -> (&CommittedLeaderId, u64) {
         (self.log_id.committed_leader_id(), self.log_id.index)
-    }
-
-    fn set_log_id(&mut self, log_id: LogId) {
-        self.log_id = log_id;
     }
 
     fn get_membership(&self) -> Option<Membership> {

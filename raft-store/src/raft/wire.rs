@@ -9,8 +9,7 @@ use bytes::Bytes;
 use ledgermq_common::{GroupId, LogIndex, NodeId, PhysicalOffset, Term};
 use ledgermq_proto::raft as proto;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
 use super::membership::LoggedMembership;
@@ -122,7 +121,8 @@ pub(crate) fn vote_request_to_wire(
         ballot: Some(vote_to_wire(&request.vote)),
         last: request.last_log_id.as_ref().map(id_to_wire),
         is_pre_vote,
-        is_leadership_transfer: request.leadership_transfer,
+        is_leadership_transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 
@@ -130,7 +130,8 @@ pub(crate) fn vote_request_from_wire(
     request: proto::VoteRequest,
 ) -> Result<VoteRequest<Consensus>, MalformedMessage> {
     let mut decoded = VoteRequest::new(vote_from_wire(request.ballot)?, request.last.map(id_from_wire));
-    decoded.leadership_transfer = request.is_leadership_transfer;
+    decoded.leadership_transfer_from =
+        request.transfer_from.map(|from| vote_from_wire(Some(from))).transpose()?;
     Ok(decoded)
 }
 
@@ -249,24 +250,24 @@ fn entry_from_wire(entry: proto::Entry, own: Own) -> Result<Entry, MalformedMess
     })
 }
 
-pub(crate) fn append_response_to_wire(result: StreamAppendResult<Consensus>) -> proto::AppendResponse {
+pub(crate) fn append_response_to_wire(result: AppendResult<Consensus>) -> proto::AppendResponse {
     use proto::append_response::{Matched, Outcome};
     let outcome = match result {
         Ok(upto) => Outcome::Matched(Matched { upto: upto.as_ref().map(id_to_wire) }),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(id_to_wire(&at)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherBallot(vote_to_wire(&vote)),
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => Outcome::Conflict(id_to_wire(&at)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherBallot(vote_to_wire(&vote)),
     };
     proto::AppendResponse { outcome: Some(outcome), room_bytes: None }
 }
 
 pub(crate) fn append_response_from_wire(
     response: proto::AppendResponse,
-) -> Result<StreamAppendResult<Consensus>, MalformedMessage> {
+) -> Result<AppendResult<Consensus>, MalformedMessage> {
     use proto::append_response::Outcome;
     Ok(match response.outcome.ok_or(missing("outcome"))? {
         Outcome::Matched(matched) => Ok(matched.upto.map(id_from_wire)),
-        Outcome::Conflict(at) => Err(StreamAppendError::Conflict(id_from_wire(at))),
-        Outcome::HigherBallot(ballot) => Err(StreamAppendError::HigherVote(vote_from_wire(Some(ballot))?)),
+        Outcome::Conflict(at) => Err(AppendError::Conflict { log_id: id_from_wire(at), hint: None }),
+        Outcome::HigherBallot(ballot) => Err(AppendError::HigherVote(vote_from_wire(Some(ballot))?)),
     })
 }
 

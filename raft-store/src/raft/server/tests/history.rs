@@ -85,3 +85,30 @@ async fn a_leader_with_another_history_is_rejected_and_one_with_another_tail_is_
     ask_for_vote(&scene.server, port.address, id(9, 99)).await.expect_err("that leader gets no vote");
     scene.group.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_ends_the_lease_unless_an_earlier_leader_began_it() {
+    for names_leader in [true, false] {
+        let scene = Scene::set(Arc::new(RealDisk)).await;
+        let to = scene.group.port().address;
+        let append = append_of_the_tail(&scene.log, to, 2).await;
+        let leader = append.ballot.expect("a ballot");
+        scene.server.heartbeat(Request::new(append)).await.expect("answered");
+        let ask = async |transfer_from| {
+            let request = proto::VoteRequest {
+                to: Some(to.into()),
+                ballot: Some(proto::Ballot { term: 5, node: 3, committed: false }),
+                last: Some(id(1, INSIDE)),
+                is_pre_vote: false,
+                is_leadership_transfer: true,
+                transfer_from,
+            };
+            scene.server.vote(Request::new(request)).await.expect("answered").into_inner().granted
+        };
+        let is_granted = ask(Some(proto::Ballot { term: leader.term - 1, ..leader })).await;
+        // On a slow machine the lease may have ended by itself.
+        assert!(!is_granted || scene.group.port().contact.silence().from <= Instant::now());
+        assert!(ask(names_leader.then_some(leader)).await);
+        scene.group.shutdown().await;
+    }
+}
