@@ -24,7 +24,8 @@ struct Proxy {
     /// Closes each connection that carries a message body.
     drops_bodies: bool,
     delay_per_byte: Duration,
-    accepted: Vec<TcpStream>,
+    /// The connections that have carried a message body.
+    with_bodies: Vec<TcpStream>,
 }
 
 type Shared = Arc<Mutex<Proxy>>;
@@ -34,23 +35,25 @@ fn carry(mut from: &TcpStream, mut to: &TcpStream, proxy: &Shared) -> io::Result
     loop {
         let count = from.read(&mut buffer)?;
         let (bytes, delay) = (&buffer[..count], proxy.lock().delay_per_byte);
-        if count == 0 || (proxy.lock().drops_bodies && bytes.windows(32).any(|run| run == [BODY_BYTE; 32])) {
+        let has_body = bytes.windows(32).any(|run| run == [BODY_BYTE; 32]);
+        if count == 0 || (proxy.lock().drops_bodies && has_body) {
             return Ok(());
+        }
+        if has_body {
+            proxy.lock().with_bodies.push(from.try_clone()?);
         }
         thread::sleep(delay * count as u32);
         to.write_all(bytes)?;
     }
 }
 
-fn serve(near: TcpStream, proxy: &Shared) -> io::Result<()> {
-    let mut state = proxy.lock();
-    let far = TcpStream::connect(&state.target)?;
-    for (from, to) in [(&near, &far), (&far, &near)] {
+fn serve(near: &TcpStream, proxy: &Shared) -> io::Result<()> {
+    let far = TcpStream::connect(&proxy.lock().target)?;
+    for (from, to) in [(near, &far), (&far, near)] {
         let (from, to, proxy) = (from.try_clone()?, to.try_clone()?, Arc::clone(proxy));
         to.set_nodelay(true)?;
         thread::spawn(move || (carry(&from, &to, &proxy), to.shutdown(Shutdown::Both)));
     }
-    state.accepted.push(near);
     Ok(())
 }
 
@@ -64,7 +67,7 @@ fn start() -> (Cluster, [Shared; 3]) {
         let target = cluster.nodes[at].config.listen.peer.clone();
         let proxy = Arc::new(Mutex::new(Proxy { target, ..Proxy::default() }));
         let served = Arc::clone(&proxy);
-        thread::spawn(move || listener.incoming().flatten().for_each(|near| drop(serve(near, &served))));
+        thread::spawn(move || listener.incoming().flatten().for_each(|near| drop(serve(&near, &served))));
         proxy
     });
     let cluster = cluster.started();
@@ -86,7 +89,8 @@ fn forwarding_leaves_a_connection_to_another_node_or_cluster() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for (id, wrong) in [("node", &cluster.nodes[follower]), ("cluster", &stranger.nodes[leader])] {
         let right = std::mem::replace(&mut proxies[leader].lock().target, wrong.config.listen.peer.clone());
-        proxies[leader].lock().accepted.drain(..).for_each(|near| drop(near.shutdown(Shutdown::Both)));
+        // Raft's connections stay, or an election would lead the send elsewhere.
+        proxies[leader].lock().with_bodies.drain(..).for_each(|near| drop(near.shutdown(Shutdown::Both)));
         send(&cluster.nodes[follower], id, 100, Duration::from_secs(1));
         proxies[leader].lock().target = right;
         assert!(send(&cluster.nodes[follower], id, 100, PATIENCE), "after another {id}");
