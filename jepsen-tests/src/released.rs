@@ -33,6 +33,7 @@ pub struct Release {
 pub const FIRST: Release = Release { commit: "2d514bf", variable: "LEDGERMQ_RELEASED_BINARY" };
 pub const SECOND: Release = Release { commit: "bee1e8e", variable: "LEDGERMQ_RELEASED_BINARY_BEE1E8E" };
 pub const THIRD: Release = Release { commit: "73eac03", variable: "LEDGERMQ_RELEASED_BINARY_73EAC03" };
+pub const FOURTH: Release = Release { commit: "13f8ec9", variable: "LEDGERMQ_RELEASED_BINARY_13F8EC9" };
 
 #[derive(Debug, Deserialize)]
 pub struct Manifest {

@@ -1,4 +1,4 @@
-//! Data and processes of the releases 2d514bf, bee1e8e and 73eac03 in the hands of this one.
+//! Data and processes of the releases 2d514bf, bee1e8e, 73eac03 and 13f8ec9 in the hands of this one.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -133,6 +133,12 @@ async fn a_cluster_of_the_second_release_is_rolled_to_this_one_and_back_without_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_the_third_release_is_rolled_to_this_one_and_back_without_a_failed_send() -> Result<()> {
     roll_cluster_created_by(released::THIRD, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_the_fourth_release_is_rolled_to_this_one_and_back_without_a_failed_send() -> Result<()>
+{
+    roll_cluster_created_by(released::FOURTH, 3).await
 }
 
 /// The cluster has two broker groups and a nameserver.

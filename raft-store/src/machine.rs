@@ -132,6 +132,18 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// What has to precede this snapshot in a copy for another replica or a backup, and how many bytes that is: the
+    /// data that the machine has moved out of the log. [`Self::restore`] gets both together.
+    fn copy_prefix(&self, snapshot: SnapshotReader) -> std::io::Result<Option<(SnapshotReader, u64)>> {
+        let _ = snapshot;
+        Ok(None)
+    }
+
+    /// Why that data cannot be copied, as far as is known without reading the disk.
+    fn prefix_damage(&self) -> Option<String> {
+        None
+    }
+
     /// The oldest byte of the CommitLog the state still refers to; older segments may go.
     fn retained_from(&self) -> PhysicalOffset;
 

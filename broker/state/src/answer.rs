@@ -97,6 +97,10 @@ pub enum Answer {
     BatchesAppended(Vec<Result<StoredAt, BatchRefusal>>),
     /// `false`: the queue or its topic has changed since the leader read it, and the command had no effect.
     Relocated(bool),
+    /// The number of seals that took effect.
+    Sealed(u32),
+    /// Where the record is.
+    Copied(PhysicalOffset),
     Joined(JoinOutcome),
     /// Whether this entry ended the membership.
     Left(bool),

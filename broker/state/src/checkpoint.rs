@@ -117,7 +117,7 @@ impl Kept {
             minimums: applied.minimums.clone(),
             lite: applied.lite.minimums().collect(),
             relocated: applied.relocated_minimums(),
-            released_below: applied.keeping.progress.released_below,
+            released_below: applied.needed_from(),
         }
     }
 

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | apply | after each entry |
 //! | a checkpoint | before it commits and deletes files |
+//! | a kept file | before it is committed |
 //! | a snapshot | after each read of its stream |
 //! | a proposal, a response | by the executor |
 //!

@@ -85,6 +85,14 @@ pub enum Defect {
     BatchRecordTwice,
     /// Compaction keeps the first message of a key instead of the latest one.
     CompactionKeepsFirst,
+    /// A pass of compaction leaves the oldest kept messages as they are.
+    PassSkipsFirstSection,
+    /// A replica deletes segments whose messages are not in its kept files yet.
+    SealHoldsNothing,
+    /// Kept files take effect without a sync.
+    KeptFileNotSynced,
+    /// A new replica gets a snapshot without the kept files.
+    CopyLacksKeptFiles,
     /// A new leader has committed offsets of a while ago.
     OffsetBack,
     /// A committed offset is answered and not kept.

@@ -15,6 +15,7 @@ use super::consume_queue::{QueueKey, SpanContent};
 use super::machine::BrokerState;
 use super::names::TopicId;
 use super::queue_reads::Isolation;
+use super::records::RecordKey;
 use super::runs::Entry as _;
 use super::snapshot::Captured;
 use super::timers::TimerKey;
@@ -80,7 +81,9 @@ impl BrokerState {
 
     /// A queue of consecutive single records has the same digest as in releases without spans.
     fn hash_queue(&self, topic: TopicId, queue: QueueId, range: Range<u64>, hash: &mut Xxh3) {
-        let (mut at, mut encoded) = (range.start, Vec::new());
+        // Where the sealed messages are depends on the replica.
+        let sealed_end = self.applied_state().seal_of((topic, queue.get())).end;
+        let (mut at, mut encoded) = (range.start.max(sealed_end), Vec::new());
         while at < range.end {
             let end = range.end.min(at.saturating_add(STRETCH));
             let spans: Vec<_> = self.spans_within(topic, queue, at..end, Isolation::Uncommitted).collect();
@@ -109,7 +112,7 @@ fn records(captured: &mut Captured) -> u64 {
     // Not which entry came last: a snapshot stands for entries that are no commands, too.
     Scalars { applied: None, ..captured.scalars }.put(&mut scalars);
     hash.update(&scalars);
-    for (key, value) in captured.take_records() {
+    for (key, value) in captured.take_records().filter(|(key, _)| !matches!(key, RecordKey::PendingSeal(_))) {
         hash.update(&key.encode());
         hash.update(&value.encode());
     }

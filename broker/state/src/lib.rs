@@ -41,7 +41,8 @@
 //! | `planner`, `lite` | which messages a receive is to lease |
 //! | `heard` | which members and locks of consumer groups are alive, and what to propose when that changes |
 //! | `retention` | what goes, what is carried, what pins the log |
-//! | `relocation` | which queues are compacted or relocated, and the commands that do it |
+//! | `relocation` | which queues are compacted or leave their segments, and the work that does it |
+//! | `kept` | the files of the messages that outlive their segments |
 //! | `queue_reads`, `opened_batch` | reading a queue, and the messages of a batch record |
 //! | `consume_queue` | queue offset → place in the CommitLog, for a million queues |
 //! | `key_index`, `message_search` | message ids and keys → records |
@@ -71,6 +72,7 @@ mod encoded;
 mod generation_questions;
 mod group_mode;
 mod heard;
+mod kept;
 mod key_index;
 mod list_file;
 mod lite;
@@ -163,6 +165,7 @@ pub use command::{CatalogChange, CatalogEntry, ChangeCatalog, CreateConfiguredTo
 pub use command::{ChangeAccess, ChangeQuota, Deed, NoteDeed};
 pub use command::{ClearConsumerGroup, ForbidTopic};
 pub use command::{ConfigureTopic, SetKvConfig, SetRevokedPerm};
+pub use command::{CopyRecord, Seal, SealQueues};
 pub use command::{
     CountTransactionChecks, DecisionSource, EndTransaction, LeaseInOrder, NewHalf, OrderedMessage,
     OrderedPart, ParkTransactions, RaiseFeatureLevel, TransactionCheck, encode_halves, encoded_halves_bytes,
@@ -183,6 +186,9 @@ pub use digest::StateDigest;
 pub use generation_questions::{DrainCandidate, Draining, EndedView, Growth, PlacementView};
 pub use group_mode::ModePlan;
 pub use heard::LockPlan;
+pub use kept::KeptFiles;
+pub use kept::file::{KeptError, is_kept};
+pub use kept::store::KeptStore;
 pub use key_index::SearchKey;
 pub use lite::{LitePlan, LiteReader, LiteReceive, LiteTopicView, TakenLite};
 pub use machine::{
@@ -206,7 +212,10 @@ pub use questions::{
     ConsumerGroupView, HandleRefusal, HandleTarget, Lag, RenewableLease, RepeatedDelivery, TopicView,
 };
 pub use queue_reads::{Isolation, QueueBounds, QueueRead};
-pub use relocation::{RelocationError, RelocationLimits, RelocationStep, Relocator};
+pub use relocation::{
+    Planning, RelocationError, RelocationLimits, RelocationStep, Relocator, SealError, SealLimits, SealStep,
+    Sealer,
+};
 pub use retention::{CarryPlan, LogPins, Pinned, RetentionView};
 pub use retries::{FailedMessage, LeftRetries, NotSentBack};
 pub use route_changes::RouteVersion;

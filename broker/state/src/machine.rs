@@ -26,6 +26,8 @@ use super::checkpoint::{CheckpointFiles, Cut};
 use super::command::Roster;
 use super::damage::Damage;
 use super::heard::Heard;
+use super::kept::KeptFiles;
+use super::kept::store::KeptStore;
 use super::meta_store::{MetaStore, SledStore};
 use super::names::{ClientHash, ConsumerGroupId, TopicId};
 use super::planner::Reservations;
@@ -143,6 +145,7 @@ pub struct BrokerState {
     pub(super) shared: OnceLock<SharedFiles>,
     pub(super) damage: Arc<Damage>,
     pub(super) is_sole_replica: AtomicBool,
+    kept: OnceLock<Arc<KeptStore>>,
     pub(super) durability: Mutex<Durability>,
     durability_changed: Condvar,
     checkpoint_due: Option<CheckpointDue>,
@@ -205,6 +208,7 @@ impl BrokerState {
             is_sole_replica: AtomicBool::new(false),
             files: Mutex::new(files),
             shared: OnceLock::new(),
+            kept: OnceLock::new(),
             durability: Mutex::new(Durability { kept, ..Durability::default() }),
             durability_changed: Condvar::new(),
             checkpoint_due: every_bytes.map(|every_bytes| CheckpointDue { every_bytes, told: due }),
@@ -316,7 +320,32 @@ impl BrokerState {
         Some(self.applied.read().roster.clone()).filter(|roster| roster.version > 0)
     }
 
-    pub(super) fn replace(&self, state: Applied) {
+    /// Call it before the group opens. A state without kept files carries out no seal.
+    pub fn attach_kept_store(&self, store: KeptStore) {
+        let kept = self.kept.get_or_init(|| Arc::new(store)).current();
+        self.applied.write().attach_kept(kept);
+    }
+
+    pub fn kept_store(&self) -> Option<&Arc<KeptStore>> {
+        self.kept.get()
+    }
+
+    /// Fails if the state relies on messages that these files lack.
+    pub fn check_kept(&self, files: &KeptFiles) -> Result<(), String> {
+        self.applied.read().check_kept(&files.manifest)
+    }
+
+    pub fn kept_files(&self) -> Arc<KeptFiles> {
+        Arc::clone(&self.applied.read().kept)
+    }
+
+    /// How far the log is durable on this replica.
+    pub(crate) fn flushed(&self) -> LogIndex {
+        self.durability.lock().flushed
+    }
+
+    pub(super) fn replace(&self, mut state: Applied) {
+        state.attach_kept(self.kept.get().map(|store| store.current()).unwrap_or_default());
         let mut applied = self.applied.write();
         let replaced = std::mem::replace(&mut *applied, state);
         self.feature_level.store(applied.feature_level().get(), Ordering::Release);
@@ -456,6 +485,11 @@ impl StateMachine for BrokerState {
             );
             return self.start_over();
         }
+        let checked = self.kept.get().map(|store| self.check_kept(&store.current()));
+        if let Some(Err(error)) = checked {
+            tracing::error!(target: LOG_TARGET, error, "the kept files are damaged; rebuilding the derived state");
+            return self.start_over();
+        }
         let mut durability = self.durability.lock();
         durability.flushed = durability.flushed.max(applied.index);
         Ok(())
@@ -534,6 +568,14 @@ impl StateMachine for BrokerState {
         self.for_peer(snapshot, bytes)
     }
 
+    fn prefix_damage(&self) -> Option<String> {
+        Some(self.kept.get()?.damage()?.to_string())
+    }
+
+    fn copy_prefix(&self, snapshot: SnapshotReader) -> io::Result<Option<(SnapshotReader, u64)>> {
+        self.kept.get().map_or(Ok(None), |store| store.copy_prefix(snapshot))
+    }
+
     fn feature_level(&self) -> FeatureLevel {
         Self::feature_level(self)
     }
@@ -549,6 +591,6 @@ impl StateMachine for BrokerState {
 
     /// What a leader found to be referred to no more, and the log says so.
     fn retained_from(&self) -> PhysicalOffset {
-        self.applied.read().keeping.progress.released_below
+        self.applied.read().needed_from()
     }
 }

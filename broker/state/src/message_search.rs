@@ -9,6 +9,7 @@ use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 use super::applied::retention::stretch_of;
 use super::command::{BatchRecord, DeadLetterRecord, StoredMessage};
 use super::consume_queue::{InBatch, IndexEntry, Span};
+use super::kept::file::{UNREADABLE, is_kept};
 use super::key_index::{KeyEntry, SearchKey, hash_in_batch, hash_of_block, hash_of_place, relocated};
 use super::machine::BrokerState;
 use super::names::TopicId;
@@ -74,6 +75,11 @@ impl BrokerState {
     /// What lies at a physical offset that a client named; `record` is what the log has there, as long as its
     /// first four bytes say, or the record that [`Self::batch_at`] names. `None`: no record begins there, whatever the bytes look like, or it is gone.
     pub fn record_at(&self, physical: PhysicalOffset, record: &Bytes) -> Option<RecordAt> {
+        if is_kept(physical) {
+            let ((topic, queue), _) = self.kept_files().span_at(physical).ok()??;
+            let (queue, place) = (QueueId(queue), self.place_by_position(topic, QueueId(queue), physical)?);
+            return Some(RecordAt::Message { topic, queue, place: Some(place), tag_code: place.1.tag_code });
+        }
         if BatchRecord::is_one(record) {
             let BatchRecord { topic, queue, .. } = BatchRecord::decode(record).ok()?;
             let place = self.place_in_batch(topic, queue, physical)?;
@@ -86,7 +92,7 @@ impl BrokerState {
         }
         let stored = StoredMessage::decode(record).ok()?;
         let StoredMessage { topic, queue, tag_code, .. } = stored;
-        let found = self.search(topic, SearchKey::MessageId(&stored.id), physical, 1);
+        let found = self.find_hashes(&SearchKey::MessageId(&stored.id).hashes(topic), physical, 1);
         if found.first()?.physical != physical {
             return None;
         }
@@ -99,8 +105,14 @@ impl BrokerState {
         Some(RecordAt::Message { topic, queue, place, tag_code })
     }
 
-    /// The batch record whose bytes include the address of a message.
+    /// The batch record, or any record of a kept file, whose bytes include the address of a message.
     pub fn batch_at(&self, address: PhysicalOffset) -> Option<FoundRecord> {
+        if is_kept(address) {
+            return match self.kept_files().span_at(address) {
+                Ok(found) => found.map(|(_, span)| FoundRecord::single(span.physical, span.record_bytes)),
+                Err(_) => Some(FoundRecord::single(UNREADABLE, 1)),
+            };
+        }
         let found =
             self.find_hashes(&[hash_of_block(address.get())], PhysicalOffset(0), BATCHES_PER_BLOCK_MAX);
         let includes = |entry: &KeyEntry| {
@@ -125,7 +137,7 @@ impl BrokerState {
         let hashes = first_keys.chain([text]).map(|key| SearchKey::Key(key).hash(topic));
         let hashes = hashes.chain([hash_in_batch(topic, ledgermq_records::key_hash(key))]);
         let hashes: Vec<u64> = hashes.map(|hash| if is_relocated { relocated(hash) } else { hash }).collect();
-        let mut found = self.find_hashes_before(&hashes, before, max);
+        let mut found = self.find_hashes_before(&hashes, is_relocated.then_some(topic), before, max);
         found.dedup_by_key(|entry| entry.physical);
         found.into_iter().map(FoundRecord::of).collect()
     }
@@ -138,8 +150,13 @@ impl BrokerState {
         from: PhysicalOffset,
         max: usize,
     ) -> Vec<FoundRecord> {
-        self.find_hashes(&key.hashes(topic), from, max)
+        let hashes = key.hashes(topic);
+        let logged = self.find_hashes(&hashes, from, max);
+        let mut kept = self.kept_files().search(topic, &hashes[2..]);
+        kept.sort_unstable_by_key(|entry| entry.physical);
+        logged
             .into_iter()
+            .chain(kept.into_iter().filter(|entry| entry.physical >= from))
             .filter(|entry| entry.topic == topic)
             .take(max)
             .map(FoundRecord::of)
@@ -169,7 +186,7 @@ impl BrokerState {
         let late = applied.keeping.late.stretches_of(topic);
         drop(applied);
 
-        let found = self.find_hashes_before(&key.hashes(topic), before, max);
+        let found = self.find_hashes_before(&key.hashes(topic), Some(topic), before, max);
         let lowest_stretch = late.first().map_or(first_stretch, |&oldest| oldest.min(first_stretch));
         let last = found.last().filter(|_| found.len() == max).map(|last| last.physical);
         let next = last.filter(|&last| stretch_of(last) >= lowest_stretch);
@@ -180,13 +197,20 @@ impl BrokerState {
         (found.into_iter().filter(may_match).map(FoundRecord::of).collect(), next)
     }
 
-    /// The newest `max` entries with one of the hashes below `before`, newest first.
-    fn find_hashes_before(&self, hashes: &[u64], before: PhysicalOffset, max: usize) -> Vec<KeyEntry> {
+    /// The newest `max` entries with one of the hashes below `before`, newest first. Those of kept files come first.
+    fn find_hashes_before(
+        &self,
+        hashes: &[u64],
+        kept_of: Option<TopicId>,
+        before: PhysicalOffset,
+        max: usize,
+    ) -> Vec<KeyEntry> {
         let ((mut found, sealed), released_below) = {
             let applied = self.applied_state();
-            (applied.keys.search(hashes), applied.keeping.progress.released_below)
+            (applied.keys.search(hashes), applied.needed_from())
         };
         found.extend(hashes.iter().flat_map(|&hash| sealed.find_before(hash, before, max)));
+        found.extend(kept_of.into_iter().flat_map(|topic| self.kept_files().search(topic, hashes)));
         found.retain(|entry| (released_below..before).contains(&entry.physical));
         found.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.physical));
         found.truncate(max);
@@ -197,7 +221,7 @@ impl BrokerState {
     fn find_hashes(&self, hashes: &[u64], from: PhysicalOffset, max: usize) -> Vec<KeyEntry> {
         let ((mut found, sealed), released_below) = {
             let applied = self.applied_state();
-            (applied.keys.search(hashes), applied.keeping.progress.released_below)
+            (applied.keys.search(hashes), applied.needed_from())
         };
         let from = from.max(released_below);
         found.retain(|entry| entry.physical >= from);
@@ -249,6 +273,10 @@ impl BrokerState {
         queue: QueueId,
         physical: PhysicalOffset,
     ) -> Option<(QueueOffset, IndexEntry)> {
+        if is_kept(physical) {
+            let (_, span) = self.kept_files().span_at(physical).ok()??;
+            return self.visible_in(topic, queue, span, physical);
+        }
         let parts = self.applied_state().parts(topic, queue);
         parts.into_iter().find_map(|part| {
             let offset = self.bisect(topic, queue, part.from..part.to, |span| is_before(span, physical));

@@ -128,6 +128,8 @@ impl BrokerState {
         // The snapshot stands for the log up to here; a checkpoint that waits for it need not any more.
         self.log_is_flushed(id.index);
         let mut files = self.files.lock();
+        let mut kept = self.kept_store().map(|store| store.writer());
+        let (manifest, snapshot) = crate::kept::copy::receive(snapshot, id.index, kept.as_mut())?;
         let (mut restored, arrived) = match (self.receive(id, snapshot, files.as_mut()), files.as_ref()) {
             (Err(error), Some(files)) => {
                 files.delete_unnamed()?;
@@ -135,9 +137,17 @@ impl BrokerState {
             }
             (received, _) => received?,
         };
+        if let Some(own) = kept.as_ref().map(|kept| kept.current()) {
+            let checked = restored.check_kept(manifest.as_ref().unwrap_or(&own.manifest));
+            checked.map_err(|lacking| io::Error::new(io::ErrorKind::InvalidData, lacking))?;
+        }
         restored.attach(&arrived);
         if let Some(files) = files.as_mut() {
             files.adopt(arrived)?;
+        }
+        // Only now, because the checkpoint relied on the files that these replace.
+        if let Some((kept, manifest)) = kept.as_mut().zip(manifest) {
+            kept.install(manifest)?;
         }
         // A checkpoint of this state continues after the snapshot, also where its last entries were
         // not commands.

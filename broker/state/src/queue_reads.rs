@@ -12,12 +12,14 @@
 //! several times, and never reads a file under it.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
 
 use crate::applied::Applied;
 use crate::consume_queue::{IndexEntry, Part, QueueKey, QueueView, Span};
+use crate::kept::KeptFiles;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 
@@ -50,6 +52,23 @@ pub enum Isolation {
     Committed,
 }
 
+/// Taken under the state lock, and read without it.
+enum View {
+    Kept { files: Arc<KeptFiles>, topic: TopicId, queue: QueueId, offsets: Range<u64>, spans_max: usize },
+    Logged(QueueView),
+}
+
+impl View {
+    fn read(self) -> (Vec<Span>, u64) {
+        match self {
+            Self::Kept { files, topic, queue, offsets, spans_max } => {
+                files.spans(topic, queue, offsets, spans_max)
+            }
+            Self::Logged(view) => view.read(),
+        }
+    }
+}
+
 impl Applied {
     pub(crate) fn queue_bounds(&self, topic: TopicId, queue: QueueId) -> Option<QueueBounds> {
         let range = self.range(topic, queue.get())?;
@@ -60,10 +79,32 @@ impl Applied {
         })
     }
 
+    /// The offsets of a queue that are in no kept file.
+    pub(crate) fn logged_part(&self, topic: TopicId, queue: QueueId) -> Part {
+        let range = self.range(topic, queue.get()).unwrap_or_default();
+        Part {
+            key: QueueKey::new(topic, queue),
+            from: range.min.max(self.kept_end((topic, queue.get()))),
+            to: range.max,
+        }
+    }
+
+    /// Those within `offsets` that are.
+    fn kept_part(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        offsets: Range<u64>,
+    ) -> Option<(Arc<KeptFiles>, Range<u64>)> {
+        let end =
+            Some(self.kept_end((topic, queue.get())).min(offsets.end)).filter(|end| *end > offsets.start)?;
+        let start = self.range(topic, queue.get())?.min.max(offsets.start);
+        (start < end).then(|| (Arc::clone(&self.kept), start..end))
+    }
+
     /// The parts of the index that have the offsets of a queue, in ascending order. None is empty.
     pub(crate) fn parts(&self, topic: TopicId, queue: QueueId) -> impl Iterator<Item = Part> + use<> {
-        let range = self.range(topic, queue.get()).unwrap_or_default();
-        let own = Part { key: QueueKey::new(topic, queue), from: range.min, to: range.max };
+        let own = self.logged_part(topic, queue);
         let parts = match self.keeping.relocations.get(&(topic, queue.get())) {
             Some(relocation) => relocation.parts(own).map(Some),
             None => [Some(own), None, None],
@@ -72,17 +113,13 @@ impl Applied {
     }
 
     /// A view of the first part that has offsets within `from..to`.
-    fn view(
-        &self,
-        topic: TopicId,
-        queue: QueueId,
-        from: u64,
-        to: u64,
-        spans_max: usize,
-    ) -> Option<QueueView> {
+    fn view(&self, topic: TopicId, queue: QueueId, from: u64, to: u64, spans_max: usize) -> Option<View> {
+        if let Some((files, offsets)) = self.kept_part(topic, queue, from..to) {
+            return Some(View::Kept { files, topic, queue, offsets, spans_max });
+        }
         let part = self.parts(topic, queue).find(|part| part.to > from)?;
         let part = Part { from: part.from.max(from), to: part.to.min(to), ..part };
-        (part.from < part.to).then(|| self.index.view(part, spans_max))
+        (part.from < part.to).then(|| View::Logged(self.index.view(part, spans_max)))
     }
 }
 
@@ -164,7 +201,7 @@ impl BrokerState {
     }
 
     /// The first span within `offsets`, whatever it holds.
-    pub(crate) fn first_span(&self, topic: TopicId, queue: QueueId, mut offsets: Range<u64>) -> Option<Span> {
+    pub fn first_span(&self, topic: TopicId, queue: QueueId, mut offsets: Range<u64>) -> Option<Span> {
         loop {
             let (spans, next) = self.spans(topic, queue, offsets.clone(), 1, Isolation::Uncommitted);
             if !spans.is_empty() || next <= offsets.start {
@@ -183,6 +220,10 @@ impl BrokerState {
             applied.view(topic, queue, from, to, 1).filter(|_| !is_aborted)?
         };
         view.read().0.first()?.entries().next().map(|(_, entry)| entry)
+    }
+
+    pub fn is_aborted(&self, topic: TopicId, queue: QueueId, offset: u64) -> bool {
+        !self.applied_state().aborted_ranges(topic, queue.get(), offset, offset + 1).is_empty()
     }
 
     /// Whether the queue had a message at `offset` that compaction has removed or that a transaction has aborted.
@@ -293,8 +334,9 @@ impl BrokerState {
         offsets: Range<u64>,
         timestamp: i64,
     ) -> Option<Span> {
+        let applied = self.applied_state();
+        let kept = applied.kept_part(topic, queue, offsets.clone());
         let searches: Vec<_> = {
-            let applied = self.applied_state();
             let clip = |part: Part| Part {
                 from: part.from.max(offsets.start),
                 to: part.to.min(offsets.end),
@@ -305,7 +347,13 @@ impl BrokerState {
                 .map(|part| applied.index.search_timestamp(clip(part), timestamp))
                 .collect()
         };
-        searches.into_iter().find_map(|search| search.finish())
+        drop(applied);
+        let in_kept = kept.and_then(|(files, offsets)| {
+            files
+                .sections(topic, queue, offsets.clone())
+                .find_map(|of| of.first_reaching(offsets.clone(), timestamp))
+        });
+        in_kept.or_else(|| searches.into_iter().find_map(|search| search.finish()))
     }
 
     /// The greatest [`Span::max_timestamp`] within `offsets`.
@@ -325,10 +373,18 @@ impl BrokerState {
 
     /// Whether messages of the topic were ever relocated or compacted.
     pub fn is_relocated(&self, topic: TopicId) -> bool {
-        self.applied_state().keeping.relocations.range((topic, 0)..=(topic, u32::MAX)).next().is_some()
+        let (keeping, queues) = (&self.applied_state().keeping, (topic, 0)..=(topic, u32::MAX));
+        keeping.relocations.range(queues.clone()).next().is_some()
+            || keeping.seals.range(queues).next().is_some()
     }
 
-    /// The parts of a queue, each with its first span, all of one moment.
+    /// Changes whenever a message gets another address.
+    pub fn addresses_version(&self) -> (u64, u64) {
+        let applied = self.applied_state();
+        (applied.keeping.progress.carried_records, applied.kept.version)
+    }
+
+    /// The parts of a queue that are in the log, each with its first span, all of one moment.
     pub(crate) fn first_spans(
         &self,
         topic: TopicId,

@@ -232,6 +232,7 @@ records! {
     OffsetVersion GroupOptions ForbiddenTopics
     Quotas
     CatalogTopic LastCatalogId PartitionGroup PartitionGroupMember PartitionOffset
+    Seal PendingSeal
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

@@ -96,7 +96,7 @@ impl NamedFiles {
     pub(crate) fn of(snapshot: &mut impl Read) -> io::Result<Option<Self>> {
         let mut magic = [0; MAGIC_NAMING.len()];
         snapshot.read_exact(&mut magic)?;
-        if !names_files(&magic)? {
+        if magic == crate::kept::copy::MAGIC || !names_files(&magic)? {
             return Ok(None);
         }
         let (kind, names) = read_section(snapshot)?;

@@ -12,6 +12,7 @@
 //! | [`in_order`] | sends per second to many message groups |
 //! | [`drain`] | how fast a backlog is received and acknowledged: by a filter, in order |
 //! | [`stream`] | how fast the stream consumer drains a backlog |
+//! | [`table`] | nothing: fills and updates a table of keys |
 //! | [`backlog`] | nothing: reads old messages at a limited rate |
 //! | [`fill`] | nothing: sends until so much is stored |
 //! | [`steady`] | sends at a steady rate, while something else goes on |
@@ -44,6 +45,7 @@ pub mod reads;
 mod remoting;
 pub mod steady;
 pub mod stream;
+pub mod table;
 pub mod transactions;
 
 pub use latency::{Latency, LatencyRecorder};

@@ -3,7 +3,7 @@
 //! A rolling upgrade has old and new releases in one group, so the group has a *feature level*, a number
 //! in its log, and every new command, record, field with a meaning in apply, and frame between replicas
 //! hangs on one. **To put something new behind a level:** name it below with the level of the release that
-//! brings it, `pub const THING: FeatureLevel = FeatureLevel::new(3);` (once that level is released, raise
+//! brings it, `pub const THING: FeatureLevel = FeatureLevel::new(4);` (once that level is released, raise
 //! [`FeatureLevel::NEWEST`] and add a row to the table). A command names its feature in the list in
 //! `broker/state/src/command/mod.rs`; `propose` and apply both reject it below that level. For anything else, check
 //! `level >= features::THING` wherever it
@@ -17,7 +17,8 @@
 //! | 0 | every release; what commit 2d514bf reads and writes |
 //! | 1 | commit bee1e8e and later |
 //! | 2 | commit 73eac03 and later |
-//! | 3 | this release |
+//! | 3 | commit 13f8ec9 and later |
+//! | 4 | this release |
 //!
 //! A level rises by a command of the log, never falls, and rises only to what every member said it knows.
 //! Who proposes that, and when: `broker/server/src/admin/upgrade.rs`.
@@ -95,6 +96,9 @@ pub const RECORD_BATCHES: FeatureLevel = FeatureLevel::new(3);
 /// Compacted topics, and the relocation of retained messages (`broker/state/src/applied/relocation.rs`).
 pub const COMPACTION: FeatureLevel = FeatureLevel::new(3);
 
+/// Compacted and long-retained messages move to each replica's kept files (`broker/state/src/applied/seals.rs`).
+pub const KEPT_FILES: FeatureLevel = FeatureLevel::new(4);
+
 /// The file of a released segment may become the next segment (`raft-store/src/segment/reuse.rs`).
 pub const SEGMENT_REUSE: FeatureLevel = FeatureLevel::new(3);
 
@@ -129,7 +133,7 @@ impl FeatureLevel {
     /// What the first release knows, which says nothing about levels.
     pub const FIRST: Self = Self(0);
     /// What this release knows.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 
     /// As it is in the log, and as nodes tell each other.
     pub const fn new(level: u32) -> Self {

@@ -101,11 +101,12 @@ settings! {
         "Kafka's tiered storage, which is not supported.";
     RETENTION_BYTES: "retention.bytes", Number(i64::MIN, i64::MAX), "-1", Stored,
         "Kafka's size limit of a partition. Only the size of a broker group's whole log can be limited.";
-    SEGMENT_BYTES: "segment.bytes", Number(14, INT_MAX), "1073741824", Stored,
-        "Kafka's segment size. The topics of a broker group share their segments.";
+    SEGMENT_BYTES: "segment.bytes", Number(14, INT_MAX), "1073741824", Enforced(COMPACTION),
+        "Compaction spares at most this many of the newest bytes of a queue.";
     SEGMENT_INDEX_BYTES: "segment.index.bytes", Number(4, INT_MAX), "10485760", Stored, "Kafka's index size.";
     SEGMENT_JITTER_MS: "segment.jitter.ms", Number(0, i64::MAX), "0", Stored, "Kafka's jitter of segment.ms.";
-    SEGMENT_MS: "segment.ms", Number(1, i64::MAX), "604800000", Stored, "Kafka's time until it starts a new segment.";
+    SEGMENT_MS: "segment.ms", Number(1, i64::MAX), "604800000", Enforced(COMPACTION),
+        "Compaction spares the newest messages of a queue for at most this long.";
     UNCLEAN_LEADER_ELECTION: "unclean.leader.election.enable", BOOLEAN, "false", Stored,
         "Kafka's election of a replica that lacks messages. Such a replica is never elected.";
 }

@@ -112,7 +112,10 @@ pub const DEVICES: [Broken; 6] = [
 
 /// Broken promises about record batches: deduplication, compaction, producer sequences and transactions. Only some
 /// plans can detect them: see [`Defect::is_detectable_by`].
-pub const RECORD_BATCHES: [Broken; 9] = [
+pub const RECORD_BATCHES: [Broken; 12] = [
+    Broken::PassSkipsFirstSection,
+    Broken::KeptFileNotSynced,
+    Broken::CopyLacksKeptFiles,
     Broken::BatchRecordTwice,
     Broken::CompactionKeepsFirst,
     Broken::SequencesOfOneTerm,
@@ -159,9 +162,13 @@ impl Defect {
     /// Whether the plan has the clients or the retention that this bug affects.
     pub fn is_detectable_by(self, plan: &Plan) -> bool {
         match self {
-            Self::Product(Broken::BatchRecordTwice | Broken::CompactionKeepsFirst) => {
-                plan.has_table && plan.level_rises_behind == Some(0)
-            }
+            Self::Product(
+                Broken::BatchRecordTwice
+                | Broken::CompactionKeepsFirst
+                | Broken::PassSkipsFirstSection
+                | Broken::KeptFileNotSynced
+                | Broken::CopyLacksKeptFiles,
+            ) => plan.has_table && plan.level_rises_behind == Some(0),
             Self::OwedReleased => plan.log_bytes_max.is_some(),
             Self::Product(Broken::AbortedSupersedes) => plan.compacts_transfers,
             Self::Product(broken) if RECORD_BATCHES.contains(&broken) => plan.has_transfers,

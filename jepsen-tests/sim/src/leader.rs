@@ -63,7 +63,8 @@ const NEXT_CHECK_MS: u64 = 200;
 const CHECKS_MAX: u32 = 3;
 /// Small, so that one moment's work takes several entries. The segments here hold no more than one of the
 /// longest records.
-const ENTRY_LIMITS: EntryLimits = EntryLimits { timers: 3, letters: 4, carried_bytes: 1 };
+const ENTRY_LIMITS: EntryLimits =
+    EntryLimits { timers: 3, letters: 4, carried_bytes: 1, kept_file_bytes: 4 << 10 };
 const RETENTION_LOOK_MS: u64 = 250;
 const LEVEL_LOOK: Duration = Duration::from_millis(20);
 const SUBSCRIPTION_LAPSE: Duration = Duration::from_secs(30);
@@ -318,6 +319,8 @@ fn settings(node: usize, plan: &Plan) -> Settings {
             checks_max: CHECKS_MAX,
         },
         retention: RetentionSettings {
+            disk_free_min_bytes: 0,
+            scrub_interval_ms: 2_000,
             retention_ms: 0,
             log_bytes_max: plan.log_bytes_max.unwrap_or(0),
             check_interval_ms: RETENTION_LOOK_MS,

@@ -25,7 +25,7 @@ use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{
     AnyAnswer, AppliedEntry, ApplyError, EntryId, Group, PeerServer, SnapshotReader, StateMachine,
 };
-use ledgermq_state::{Answer, BrokerState, CheckpointMode, Refusal, StateConfig};
+use ledgermq_state::{Answer, BrokerState, CheckpointMode, KeptStore, Refusal, StateConfig};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -264,6 +264,14 @@ impl Node {
         let config = StateConfig { group: GROUP, directory, checkpoints: CheckpointMode::OnDemand };
         let observer = Arc::new(WakeLongPolls(Arc::clone(waiters)));
         let state = BrokerState::open(config, observer).expect("whole files, or none");
+        let environment = self.environment(life);
+        state.attach_kept_store(KeptStore::open(
+            Arc::clone(&environment.disk),
+            &self.store_config().directory,
+        )?);
+        if let Some(damage) = state.prefix_damage() {
+            self.oracle.violate(format_args!("{} starts with damage: {damage}", self.name()));
+        }
         let machine = Witnessed {
             node: self.index,
             inner: Arc::clone(&state),
@@ -274,7 +282,7 @@ impl Node {
             furthest_applied_at: Arc::clone(&self.furthest_applied_at),
             diverges: self.defect == Some(Defect::ApplyDiverges) && self.index == 1,
         };
-        let group = Group::open(self.config(), Arc::new(machine), self.environment(life)).await?;
+        let group = Group::open(self.config(), Arc::new(machine), environment).await?;
         Ok((group, state))
     }
 
@@ -491,6 +499,10 @@ impl StateMachine for Witnessed {
         bytes: u64,
     ) -> std::io::Result<Option<(SnapshotReader, u64)>> {
         self.inner.snapshot_for_peer(snapshot, bytes)
+    }
+
+    fn copy_prefix(&self, snapshot: SnapshotReader) -> std::io::Result<Option<(SnapshotReader, u64)>> {
+        self.inner.copy_prefix(snapshot)
     }
 
     fn roster(&self) -> Option<Vec<Member>> {

@@ -633,10 +633,11 @@ impl State {
             self.violate(format!("{who} was told {of:?} is at {place:?}, it is at {:?}", stored.place));
         }
         let entry = self.entries.get(&stored.index);
-        // Relocation may have stored the message again, and then its address is the new one.
+        // The message may have moved to a kept file, and then its address is the new one.
         let later = || self.entries.range(stored.index..).map(|(_, later)| later);
-        let relocations = || later().filter(|later| later.answer == Answer::Relocated(true));
-        let lies_there = |at| entry.into_iter().chain(relocations()).any(|entry| entry.holds(at));
+        let is_sealed = || later().any(|later| matches!(later.answer, Answer::Sealed(1..)));
+        let lies_there =
+            |at| entry.is_some_and(|entry| entry.holds(at)) || (ledgermq_state::is_kept(at) && is_sealed());
         if physical.is_some_and(|at| !lies_there(at)) {
             let what =
                 format!("{who} was told {of:?} lies at {physical:?} of the log, its entry is {entry:?}");

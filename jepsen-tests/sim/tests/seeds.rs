@@ -241,6 +241,8 @@ const DETECTING_SEEDS: &[(&str, u64)] = &[
     ("PredecessorForgotten", 3),
     ("BatchRecordTwice", 61),
     ("CompactionKeepsFirst", 61),
+    ("PassSkipsFirstSection", 72),
+    ("CopyLacksKeptFiles", 70),
 ];
 
 /// Runs a seed of a broken build and answers what was violated. In a process of its own, because an

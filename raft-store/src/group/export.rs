@@ -88,6 +88,9 @@ impl Group {
     pub fn check_complete(&self) -> Result<(), IncompleteCopy> {
         let Inner { store, machine, catalog, .. } = &*self.inner;
         check_log_start(store, &**machine)?;
+        if let Some(damage) = machine.prefix_damage() {
+            return Err(IncompleteCopy::DamagedPrefix(damage));
+        }
         match store.purged() {
             Some(_) => catalog.base(store, &**machine).map(drop),
             None => Ok(()),
@@ -100,7 +103,7 @@ impl Group {
         // Each round that does not return has marked a snapshot as damaged.
         loop {
             let file = catalog.base(store, &**machine)?;
-            let body = match catalog.verify(&file).and_then(|()| file.whole_body(&**machine)) {
+            let body = match catalog.verify(&file).and_then(|()| file.copy(&**machine)) {
                 Ok((body, _)) => body,
                 Err(_) if file.damage().is_some() => continue,
                 Err(error) => return Err(error.into()),

@@ -21,6 +21,8 @@ pub enum IncompleteCopy {
         "the base snapshot at entry {purged} is {cause}, and every later snapshot skips retained messages"
     )]
     NoBase { purged: LogIndex, cause: String },
+    #[error("{0}")]
+    DamagedPrefix(String),
 }
 
 /// Fails if the log lacks bytes that the state refers to.
@@ -80,6 +82,15 @@ impl SnapshotFile {
         let made = self.noting_damage(machine.snapshot_for_peer(self.body(), bytes))?;
         let (body, bytes) = made.unwrap_or_else(|| (self.body(), bytes));
         Ok((Box::new(NotingDamage { file: self.clone(), body }), bytes))
+    }
+
+    /// The whole body behind the machine's [prefix](StateMachine::copy_prefix), whose damage is not the snapshot's.
+    pub(crate) fn copy(&self, machine: &dyn StateMachine) -> io::Result<(SnapshotReader, u64)> {
+        let (body, bytes) = self.whole_body(machine)?;
+        Ok(match machine.copy_prefix(self.body())? {
+            Some((prefix, more)) => (Box::new(prefix.chain(body)), more + bytes),
+            None => (body, bytes),
+        })
     }
 }
 

@@ -32,7 +32,7 @@ impl Outgoing {
                 file.index()
             )));
         }
-        let (body, bytes) = file.whole_body(machine)?;
+        let (body, bytes) = file.copy(machine)?;
         let file_bytes = file.head_bytes() + framed_bytes(bytes);
         Ok(Self { file, is_head_sent: false, body, framing: Framing::default(), file_bytes })
     }

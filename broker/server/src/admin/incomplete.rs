@@ -1,5 +1,5 @@
-//! Heals a replica that cannot produce a complete copy of its group: it has no usable base snapshot, or its
-//! log lacks retained messages.
+//! Heals a replica that cannot produce a complete copy of its group: it has no usable base snapshot, its
+//! log lacks retained messages, or a kept file is damaged.
 //!
 //! | The replica | Action |
 //! |---|---|
@@ -105,6 +105,8 @@ async fn transfer_leadership(node: &Node, hosted: &HostedGroup, replicas: &[Repl
 fn can_be_spared(node: &Node, hosted: &HostedGroup, replicas: &[Replica]) -> bool {
     let (own, status) = (node.id().get(), hosted.group().status());
     let log_bytes = status.physical_end.get().saturating_sub(status.physical_start.get());
+    // Kept files arrive inside a snapshot, and are then written out.
+    let log_bytes = log_bytes + 2 * hosted.state().kept_files().disk_bytes();
     // An older release does not check a copy, so its response to the probe would prove nothing.
     let leader = leader(hosted, replicas).filter(|l| l.knows_feature_level >= features::CHECKED_COPIES.get());
     let Some(leader) = leader.filter(|leader| leader.node != own && status.room_bytes > log_bytes) else {

@@ -16,7 +16,10 @@ impl Beside {
     ) -> Result<T, NotExecuted> {
         match self {
             Self::BlockingThreads => {
-                tokio::task::spawn_blocking(work).await.map_err(|_| NotExecuted::Stopping)
+                tokio::task::spawn_blocking(work).await.map_err(|error| match error.try_into_panic() {
+                    Ok(panic) => std::panic::resume_unwind(panic),
+                    Err(_) => NotExecuted::Stopping,
+                })
             }
             Self::InPlace => Ok(work()),
         }

@@ -31,7 +31,7 @@ use tokio::time::MissedTickBehavior;
 use super::acknowledge::{Subject, not_changed};
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use super::lite::check_lite_topic;
-use super::records::{letter_at, read_record};
+use super::records::{copy_to_log, letter_at, read_record};
 use super::{offsets, send_back};
 
 /// How often the leader looks for deliveries that were the last.
@@ -153,7 +153,7 @@ async fn give_up(
             other => return Err(unexpected("AckMessages", &other)),
         }
     }
-    let letters: Vec<Letter> = deliveries
+    let mut letters: Vec<Letter> = deliveries
         .iter()
         .filter_map(|delivery| {
             let record = record_of(hosted, delivery, &view.name, reason)?;
@@ -163,6 +163,9 @@ async fn give_up(
         .collect();
     if letters.is_empty() {
         return Ok(Vec::new());
+    }
+    for letter in &mut letters {
+        copy_to_log(hosted, &mut letter.record).await?;
     }
     let command = DeadLetter { consumer_group, topic, letters };
     match hosted.propose(Command::DeadLetter(command).encode(hosted.now())).await? {

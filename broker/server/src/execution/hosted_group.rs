@@ -72,11 +72,12 @@ pub struct EntryLimits {
     pub letters: usize,
     /// Of records that are carried to the end of the log; a single one may be larger.
     pub carried_bytes: usize,
+    pub kept_file_bytes: u64,
 }
 
 impl Default for EntryLimits {
     fn default() -> Self {
-        Self { timers: 2_048, letters: 256, carried_bytes: 1024 * 1024 }
+        Self { timers: 2_048, letters: 256, carried_bytes: 1024 * 1024, kept_file_bytes: 24 * 1024 * 1024 }
     }
 }
 

@@ -73,6 +73,7 @@ mod relocation;
 mod renewal;
 mod retention;
 pub mod roster;
+mod sealing;
 mod send_back;
 mod shared_entries;
 mod size_limit;

@@ -153,9 +153,7 @@ async fn load(
     let loading = {
         let tags = wanted.tags();
         let candidates = read.messages.iter().filter(|(_, entry)| tags.may_match_entry(entry));
-        hosted
-            .group
-            .load(candidates.take(batch as usize).map(|(_, entry)| (entry.physical, entry.record_bytes)))
+        hosted.load(candidates.take(batch as usize).map(|(_, entry)| (entry.physical, entry.record_bytes)))
     };
     loading.await;
     read

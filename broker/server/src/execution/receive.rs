@@ -365,7 +365,14 @@ impl<'a> Poll<'a> {
         for (place, entry) in planned {
             let lease = granted.iter().find(|lease| (lease.queue, lease.offset) == *place);
             let Some(&lease) = lease else { continue };
-            match records.take_or_read(self.hosted, *place, *entry) {
+            let read = records.take_or_read(self.hosted, *place, *entry).or_else(|error| {
+                // Its kept file may have been replaced while the leases were committed.
+                match self.hosted.state.locate(self.topic.id, place.0, place.1) {
+                    Some(moved) if moved != *entry => read_record(self.hosted, moved),
+                    _ => Err(error),
+                }
+            });
+            match read {
                 Ok(Some(stored)) => {
                     messages.push(self.message(stored, lease, (0, Handing::default()), *entry))
                 }
@@ -396,10 +403,8 @@ impl<'a> Poll<'a> {
                 filter: self.wanted.tags(),
                 others: others.plan.clone(),
             })?;
-            let loading = self
-                .hosted
-                .group
-                .load(plan.messages().iter().map(|m| (m.entry.physical, m.entry.record_bytes)));
+            let loading =
+                self.hosted.load(plan.messages().iter().map(|m| (m.entry.physical, m.entry.record_bytes)));
             loading.await;
             if messages_max > self.batch || matches!(self.wanted, Wanted::Sql(_)) {
                 return Some(plan);

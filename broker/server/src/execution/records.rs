@@ -1,4 +1,4 @@
-//! The bytes that the state refers to by their place in the log.
+//! The bytes that the state refers to by their place in the log or in a kept file.
 //!
 //! A part of its own ([`Parts`](super::Parts)): a simulation purges its logs however much of them is referred
 //! to, so that replicas fall behind what is kept, and still has its messages read.
@@ -8,25 +8,30 @@
 //! | Outcome | Result |
 //! |---|---|
 //! | retention released the record after the caller found it in the index | `Ok(None)` |
+//! | its kept file was replaced some seconds ago | an error; a retry locates the record again |
 //! | the record is retained, and missing, corrupt or undecodable | an error, logged and counted here |
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either};
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::limits::COMMAND_BYTES_MAX;
 use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_raft_store::Group;
 use ledgermq_raft_store::store::ReadError;
+use ledgermq_raft_store::{Group, StateMachine as _};
 use ledgermq_state::{
-    BatchRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry, OpenedBatch, StoredMessage,
+    Answer, BatchRecord, Command, CopyRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry, KeptError,
+    OpenedBatch, StoredMessage, is_kept,
 };
 
 use super::delivery::add_system_fields;
-use super::hosted_group::HostedGroup;
+use super::hosted_group::{Ended, HostedGroup, unexpected};
 
 /// A record starts with its length.
 const LENGTH_BYTES: u32 = 4;
+
+type Loading = Either<ledgermq_raft_store::store::Loading, BoxFuture<'static, ()>>;
 
 pub trait Records: Send + Sync + 'static {
     fn read(&self, at: PhysicalOffset, bytes: u32) -> Result<Bytes, ReadError>;
@@ -116,6 +121,7 @@ pub(super) fn message_bytes(hosted: &HostedGroup, entry: IndexEntry) -> u64 {
 pub(super) fn record_with(hosted: &HostedGroup, address: PhysicalOffset) -> Result<Option<Bytes>, Refused> {
     match hosted.state.batch_at(address) {
         Some(batch) => read(hosted, batch.physical, batch.record_bytes),
+        None if is_kept(address) => Ok(None),
         None => record_at(hosted, address),
     }
 }
@@ -151,7 +157,58 @@ pub(super) fn record_at(hosted: &HostedGroup, at: PhysicalOffset) -> Result<Opti
 }
 
 fn read(hosted: &HostedGroup, at: PhysicalOffset, bytes: u32) -> Result<Option<Bytes>, Refused> {
-    checked(hosted, at, hosted.records.read(at, bytes))
+    match hosted.state.kept_store().filter(|_| is_kept(at)).map(|store| store.read(at, bytes)) {
+        None => checked(hosted, at, hosted.records.read(at, bytes)),
+        Some(Ok(bytes)) => Ok(Some(bytes)),
+        Some(Err(error @ KeptError::Replaced)) => {
+            Err(Refused::new(Code::InternalServerError, error.to_string()))
+        }
+        Some(Err(error)) => Err(unreadable(hosted, at, &error)),
+    }
+}
+
+/// Makes a reference name a copy of its message in the log, if other replicas may not have the message at its address.
+pub(super) async fn copy_to_log(hosted: &HostedGroup, reference: &mut DeadLetterRecord) -> Result<(), Ended> {
+    let at = reference.physical;
+    let only_held_here = hosted.state.retained_from()..hosted.state.retention_view().released_below;
+    if !is_kept(at) && !only_held_here.contains(&at) {
+        return Ok(());
+    }
+    // Apply rejects a reference to a released record.
+    let Some(record) = read(hosted, at, reference.record_bytes)? else { return Ok(()) };
+    let copy =
+        CopyRecord::of_message(record, reference.in_batch).map_err(|error| unreadable(hosted, at, &error))?;
+    reference.record_bytes = copy.record.len() as u32;
+    reference.in_batch = reference.in_batch.map(|in_batch| InBatch { position: 0, ..in_batch });
+    match hosted.propose(Command::CopyRecord(copy).encode(hosted.now())).await? {
+        Answer::Copied(at) => reference.physical = at,
+        other => return Err(unexpected("CopyRecord", &other)),
+    }
+    Ok(())
+}
+
+impl HostedGroup {
+    /// Brings records into memory without blocking the caller. Whoever reads them reports errors.
+    pub(super) fn load(&self, records: impl Iterator<Item = (PhysicalOffset, u32)>) -> Loading {
+        let mut kept = Vec::new();
+        let mut logged = records.filter(|&record| {
+            let is_logged = !is_kept(record.0);
+            if !is_logged && kept.last() != Some(&record) {
+                kept.push(record);
+            }
+            is_logged
+        });
+        let log = self.group.load(logged.by_ref());
+        logged.for_each(drop);
+        let Some(store) = self.state.kept_store().filter(|_| !kept.is_empty()).cloned() else {
+            return Either::Left(log);
+        };
+        let beside = self.beside;
+        Either::Right(Box::pin(async move {
+            drop(beside.run(move || store.load(&kept)).await);
+            log.await;
+        }))
+    }
 }
 
 /// Classifies the result of a read at `at`.
@@ -163,7 +220,7 @@ pub(super) fn checked(
     match read {
         Ok(bytes) => Ok(Some(bytes)),
         Err(ReadError::Released { .. } | ReadError::ReleasedEntry { .. })
-            if at < hosted.state.retention_view().released_below =>
+            if at < hosted.state.retained_from() =>
         {
             Ok(None)
         }

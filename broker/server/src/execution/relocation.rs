@@ -1,34 +1,37 @@
-//! Compacts and relocates queues on the leader, one at a time ([`Relocator`]).
+//! Compacts and relocates queues on the leader, one at a time ([`Relocator`]). It runs only in a group that is
+//! still at feature level 3; [`sealing`](super::sealing) replaces it.
 //!
 //! | Failure | Consequence |
 //! |---|---|
 //! | leadership changes | the next leader continues at the cursor |
-//! | the disk is nearly full | nothing is written until there is room for messages |
+//! | the disk is nearly full | relocation may take half of the reserve to free segments; compaction waits |
 //! | a record cannot be read | the queue stops at it, with an error in the log in every round |
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ledgermq_common::features;
 use ledgermq_state::{Answer, Command, RelocationLimits, RelocationStep, Relocator};
 use tokio::time::sleep;
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};
+use super::sealing::{planning, report_unreadable, running};
 
 /// The rate limit is 50 MiB/s, so that clients keep most of the disk and the network.
 const NANOS_PER_BYTE: u64 = 19;
-/// The table of a pass then takes about 50 MiB.
+/// The table of a pass then takes about 30 MiB.
 const KEYS_PER_PASS_MAX: usize = 1_500_000;
 
 pub(super) async fn keep_relocating(group: Weak<HostedGroup>, every: Duration) {
     loop {
         sleep(every).await;
         let Some(hosted) = group.upgrade() else { return };
-        if !hosted.leads() {
+        if !hosted.leads() || hosted.state.feature_level() >= features::KEPT_FILES {
             continue;
         }
-        let (state, now, settings) = (Arc::clone(&hosted.state), hosted.now(), hosted.settings.retention);
-        let plan = move || state.relocation_plan(now, settings.retention_ms, settings.segment_bytes);
-        let Ok(plan) = hosted.beside.run(plan).await else { return };
+        let (state, planning) = (Arc::clone(&hosted.state), planning(&hosted));
+        let Ok(mut plan) = hosted.beside.run(move || state.relocation_plan(planning)).await else { return };
+        plan.retain(|relocator| !relocator.is_due || hosted.has_room_for_messages());
         drop(hosted);
         for relocator in plan {
             let is_due = relocator.is_due;
@@ -48,9 +51,8 @@ pub(super) async fn keep_relocating(group: Weak<HostedGroup>, every: Duration) {
 
 /// Returns whether the queue is finished. The group is held for one step at a time, so that it can be closed.
 async fn relocate(group: &Weak<HostedGroup>, mut relocator: Relocator) -> Result<bool, Ended> {
-    while let Some(hosted) = group.upgrade().filter(|hosted| !*hosted.stopping.borrow()) {
+    while let Ok(hosted) = running(group) {
         hosted.leader_still()?;
-        hosted.check_room_for_messages()?;
         let (state, log, now) = (Arc::clone(&hosted.state), Arc::clone(&hosted.records), hosted.now());
         let command_bytes = hosted.settings.entry_limits.carried_bytes;
         let limits = RelocationLimits { command_bytes, keys: KEYS_PER_PASS_MAX };
@@ -65,13 +67,14 @@ async fn relocate(group: &Weak<HostedGroup>, mut relocator: Relocator) -> Result
             Ok(RelocationStep::Continue) => continue,
             Ok(RelocationStep::Done) => return Ok(true),
             Err(error) => {
-                hosted.metrics.message_unreadable();
-                let topic = hosted.state.topic_by_id(relocator.topic).map(|topic| topic.name);
-                let (group, queue) = (&hosted.name, relocator.queue);
-                tracing::error!(%group, topic, %queue, %error, "a queue cannot be compacted or relocated");
+                report_unreadable(&hosted, relocator.topic, relocator.queue, &error);
                 break;
             }
         };
+        let reserve = hosted.log_room_min_bytes() / 2 + command.len() as u64;
+        if relocator.is_due || hosted.group.room_bytes() < reserve {
+            hosted.check_room_for_messages()?;
+        }
         let pause = Duration::from_nanos(command.len() as u64 * NANOS_PER_BYTE);
         match hosted.propose(command).await? {
             Answer::Relocated(true) => {}

@@ -7,7 +7,7 @@
 //! 3. release: the oldest byte that is still referred to is written down. From then on every replica
 //!    purges its log and deletes its segments by itself (`raft-store`, `group/schedule`).
 //!
-//! [Compaction and relocation](super::relocation) run beside these steps.
+//! [Compaction](super::sealing) runs beside these steps.
 //!
 //! | Failure | Consequence |
 //! |---|---|
@@ -30,6 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::auto_creation::expire_idle_groups;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::relocation::keep_relocating;
+use super::sealing::keep_sealing;
 use crate::defects::{self, Defect};
 
 /// Carried in one look, so that carrying never takes more of the disk than clients do.
@@ -50,6 +51,9 @@ pub struct RetentionSettings {
     pub log_bytes_max: u64,
     pub check_interval_ms: u64,
     pub segment_bytes: u64,
+    pub disk_free_min_bytes: u64,
+    /// 0: kept files are not scrubbed.
+    pub scrub_interval_ms: u64,
 }
 
 /// What the last look of this leader found.
@@ -65,7 +69,11 @@ pub async fn keep_retention(hosted: Weak<HostedGroup>) {
         return;
     };
     let every = Duration::from_millis(every);
-    tokio::join!(keep_releasing(hosted.clone(), every), keep_relocating(hosted, every));
+    tokio::join!(
+        keep_releasing(hosted.clone(), every),
+        keep_relocating(hosted.clone(), every),
+        keep_sealing(hosted, every)
+    );
 }
 
 async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
@@ -98,7 +106,7 @@ async fn look_once(hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
     let log_bytes_max = super::size_limit::retained_bytes(hosted).await?;
     let plans =
         look_at(hosted, move |state| state.expiry_plan(now, settings.retention_ms, log_bytes_max)).await?;
-    for plan in plans {
+    for plan in plans.into_iter().chain(super::size_limit::expire_kept(hosted, log_bytes_max).await?) {
         let topic = plan.topic;
         match hosted.propose_on_full_disk(Command::ExpireMessages(plan).encode(now)).await? {
             Answer::Expired { messages, unread } if unread > 0 => {

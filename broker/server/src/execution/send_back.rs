@@ -21,7 +21,7 @@ use ledgermq_state::{
 
 use super::coordinator::check_level;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
-use super::records::{letter_at, read_record, record_with};
+use super::records::{copy_to_log, letter_at, read_record, record_with};
 
 /// Retries that one log entry redelivers.
 const TAKEN_MAX: u32 = 256;
@@ -66,7 +66,8 @@ pub async fn send_back(hosted: &HostedGroup, failed: &consumption::SendBack) -> 
     }
 }
 
-pub(super) async fn propose(hosted: &HostedGroup, command: SendBack) -> Result<SendBackOutcome, Ended> {
+pub(super) async fn propose(hosted: &HostedGroup, mut command: SendBack) -> Result<SendBackOutcome, Ended> {
+    copy_to_log(hosted, &mut command.reference).await?;
     let group = hosted.state.consumer_group_by_id(command.consumer_group).map(|group| group.name);
     let (group, topic) = (group.unwrap_or_default(), command.reference.topic_name.clone());
     let goes_to = match command.reference.reason {

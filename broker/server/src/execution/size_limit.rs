@@ -2,16 +2,19 @@
 //!
 //! Segments count whole, including the active one and the preallocated next one. A replica can cut its log only at
 //! one of its own snapshots, which are at most a [`GAPS`]th of the limit apart. Messages therefore expire that far
-//! beyond the first segment that may stay, and every replica finds a snapshot in between.
+//! beyond the first segment that may stay, and every replica finds a snapshot in between. Kept files count too.
 //!
 //! | The disks | In addition |
 //! |---|---|
 //! | are nearly full | Snapshots and the index files that they reference count too. |
 //! | are full | Expiry goes on to the leader's next snapshot, however far it is. |
 
+use std::sync::Arc;
+
 use ledgermq_common::PhysicalOffset;
 use ledgermq_edge::group_call::NotExecuted;
 use ledgermq_raft_store::Retention;
+use ledgermq_state::ExpireMessages;
 
 use super::hosted_group::HostedGroup;
 
@@ -30,7 +33,9 @@ pub(super) async fn retained_bytes(hosted: &HostedGroup) -> Result<Option<u64>, 
     if limit == 0 {
         return Ok(None);
     }
-    let other_bytes = bytes_beside_segments(hosted).await?;
+    let state = Arc::clone(&hosted.state);
+    let other_bytes =
+        hosted.beside.run(move || state.permanent_bytes()).await? + bytes_beside_segments(hosted).await?;
     let end = hosted.state.log_end().get();
     let (start, mut expired) = bounds(end, limit, other_bytes, hosted.group.segment_bytes());
     if !hosted.has_room_for_messages()
@@ -43,7 +48,29 @@ pub(super) async fn retained_bytes(hosted: &HostedGroup) -> Result<Option<u64>, 
     Ok(Some(if expired == 0 { limit } else { end.saturating_sub(expired) }))
 }
 
-/// The bytes of all other files that count against the limit.
+/// Kept messages that can expire are older than those in the log, so they get the space that everything else leaves.
+pub(super) async fn expire_kept(
+    hosted: &HostedGroup,
+    retained_bytes: Option<u64>,
+) -> Result<Vec<ExpireMessages>, NotExecuted> {
+    let Some(retained_bytes) = retained_bytes else { return Ok(Vec::new()) };
+    let (state, settings) = (Arc::clone(&hosted.state), hosted.settings.retention);
+    let plan = move || {
+        let (start, end) = (state.retention_view().released_below.get(), state.log_end().get());
+        let segments = (end / settings.segment_bytes + 2).saturating_sub(start / settings.segment_bytes);
+        let bytes_max = settings
+            .log_bytes_max
+            .saturating_sub(segments * settings.segment_bytes + state.permanent_bytes());
+        state.kept_expiry_plan(
+            settings.retention_ms,
+            bytes_max,
+            PhysicalOffset(end.saturating_sub(retained_bytes)),
+        )
+    };
+    hosted.beside.run(plan).await
+}
+
+/// The bytes of the snapshots, while they count against the limit.
 async fn bytes_beside_segments(hosted: &HostedGroup) -> Result<u64, NotExecuted> {
     if !hosted.group.is_short_of_room() {
         return Ok(0);

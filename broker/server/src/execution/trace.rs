@@ -108,8 +108,13 @@ fn begin(
             records.iter().rev().find_map(|(record, _)| expired(record))
         });
         // A carried record's first place may be released: then the history begins with its copy.
-        let index = hosted.group.index_of(first.physical).map_err(unreadable)?;
-        let is_first = identity == first.physical;
+        let is_kept = ledgermq_state::is_kept(first.physical);
+        let index = if is_kept {
+            hosted.group.oldest_index()
+        } else {
+            hosted.group.index_of(first.physical).map_err(unreadable)?
+        };
+        let is_first = identity == first.physical && !is_kept;
         let state = wire::TraceState {
             next_index: index.get(),
             topic: topic.name.clone(),

@@ -225,6 +225,27 @@ fn expose_retention(node: &Arc<Node>, out: &mut Exposition) {
             out.sample(&[("group", hosted.name().as_str())], figure(&hosted.state().retention_view()));
         }
     }
+    out.family("ledgermq_kept_bytes", Kind::Gauge, "Disk space of this replica's kept files.");
+    for hosted in node.hosted_groups() {
+        out.sample(&[("group", hosted.name().as_str())], hosted.state().kept_files().disk_bytes());
+    }
+    out.family(
+        "ledgermq_kept_written_bytes_total",
+        Kind::Counter,
+        "Bytes that this replica has written to kept files.",
+    );
+    for hosted in node.hosted_groups() {
+        let written = hosted.state().kept_store().map_or(0, |store| store.written_bytes());
+        out.sample(&[("group", hosted.name().as_str())], written);
+    }
+    out.family(
+        "ledgermq_pending_seals",
+        Kind::Gauge,
+        "Queues that this replica has yet to compact or to move to kept files.",
+    );
+    for hosted in node.hosted_groups() {
+        out.sample(&[("group", hosted.name().as_str())], hosted.state().pending_seals() as u64);
+    }
     out.family(
         "ledgermq_log_pinned_bytes",
         Kind::Gauge,

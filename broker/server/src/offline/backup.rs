@@ -97,6 +97,10 @@ impl<'a> Plan<'a> {
         }
         let last =
             last.ok_or_else(|| rejected("the log has no readable first entry, so no backup can be made"))?;
+        // A log that has its first entry needs no kept files.
+        if begin.is_some() {
+            contents.check_kept(last)?;
+        }
         Ok(Self { log, name, cluster: replica.identity.cluster, contents, last, last_at })
     }
 
@@ -118,7 +122,11 @@ impl<'a> Plan<'a> {
         };
         let mut next = LogIndex(0);
         if let Some(snapshot) = &self.contents.base {
-            let mut base = snapshot.base(whole_body(self.log, snapshot)?);
+            let mut body = whole_body(self.log, snapshot)?;
+            if let Some((prefix, _)) = self.contents.kept.copy_prefix(snapshot.body())? {
+                body = Box::new(prefix.chain(body));
+            }
+            let mut base = snapshot.base(body);
             let mut content = base_to_wire(base.boundary, base.membership).encode_to_vec();
             while !content.is_empty() {
                 put(std::mem::take(&mut content), base.boundary, None)?;

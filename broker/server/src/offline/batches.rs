@@ -1,13 +1,13 @@
 //! The messages of batch records and of relocated queues, for an [export](super::messages).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{GroupId, PhysicalOffset, QueueId, QueueOffset};
+use ledgermq_common::{GroupId, PhysicalOffset, QueueId};
 use ledgermq_state::command::Relocated;
 use ledgermq_state::{
-    Answer, AppendBatches, BatchRecord, BrokerState, Command, MessageType, RelocateQueue, StoredMessage,
-    TopicId,
+    Answer, AppendBatches, BatchRecord, BrokerState, Command, RelocateQueue, StoredMessage, TopicId,
 };
 
 use super::messages::{Found, Status};
@@ -84,29 +84,24 @@ fn messages<'a>(
     }
 }
 
-/// The messages that were found so far, so that each relocated one is exported once.
+/// The offsets that were exported so far: the end of each range, by its queue and start.
 #[derive(Default)]
-pub(super) struct Seen {
-    /// The end of each range of offsets, by its queue and start.
-    ranges: BTreeMap<(TopicId, QueueId, u64), u64>,
-    /// Half and delayed messages have no offset when they are stored.
-    late: BTreeSet<(TopicId, String)>,
-}
+pub(super) struct Seen(BTreeMap<(TopicId, QueueId, u64), u64>);
 
 impl Seen {
-    /// Returns whether the message is new.
-    pub(super) fn insert(&mut self, found: &Found) -> bool {
-        let StoredMessage { topic, queue, message_type, ref id, .. } = found.message;
-        if matches!(message_type, MessageType::Delay | MessageType::Transaction) {
-            return self.late.insert((topic, id.clone()));
+    pub(super) fn contains(&self, topic: TopicId, queue: QueueId, offset: u64) -> bool {
+        self.0
+            .range((topic, queue, 0)..=(topic, queue, offset))
+            .next_back()
+            .is_some_and(|(_, end)| offset < *end)
+    }
+
+    /// No offset of the range may be there yet.
+    pub(super) fn insert(&mut self, topic: TopicId, queue: QueueId, offsets: Range<u64>) {
+        match self.0.range_mut((topic, queue, 0)..=(topic, queue, offsets.start)).next_back() {
+            Some((_, end)) if offsets.start == *end => *end = offsets.end,
+            _ => _ = self.0.insert((topic, queue, offsets.start), offsets.end),
         }
-        let Some(offset) = found.queue_offset.map(QueueOffset::get) else { return true };
-        match self.ranges.range_mut((topic, queue, 0)..=(topic, queue, offset)).next_back() {
-            Some((_, end)) if offset < *end => return false,
-            Some((_, end)) if offset == *end => *end += 1,
-            _ => _ = self.ranges.insert((topic, queue, offset), offset + 1),
-        }
-        true
     }
 }
 

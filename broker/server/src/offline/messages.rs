@@ -1,4 +1,4 @@
-//! The messages in a stopped log, in log order.
+//! The messages in a stopped log, in log order, after those that only its kept files have.
 //!
 //! A message record has the id of its topic but not the name, and only apply knows whether it was stored or
 //! was a retry. So the log is replayed into a temporary state.
@@ -6,27 +6,30 @@
 //! | Found | Result |
 //! |---|---|
 //! | a retry that was deduplicated, or a send that apply rejected | counted, not exported: it was never stored |
-//! | a message that retention or compaction relocated | exported once |
+//! | a message that retention or compaction relocated | exported once: its identity is its topic, queue and offset |
 //! | a message of a transactional batch | has the status of a half message |
 //! | a damaged range | reported. Up to the next snapshot, messages are exported without [`Exported::is_exact`] |
 //! | a topic that was created after a damaged range and after the last snapshot | its name is a guess: the range may have created other topics |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{LogIndex, PhysicalOffset, QueueOffset};
+use ledgermq_common::{LogIndex, PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_raft_store::EntryId;
 use ledgermq_raft_store::offline::{Step, StoppedLog, StoredSnapshot};
 use ledgermq_raft_store::store::{EntryKind, StoredEntry};
 use ledgermq_state::command::AppendedMessage;
 use ledgermq_state::command::WithRecords;
 use ledgermq_state::{
-    Answer, Command, Decision, DeviceAnswer, Owed, Placed, RecallOutcome, Resolution, StoredMessage, TopicId,
+    Answer, BrokerState, Command, Decision, DeviceAnswer, Owed, Placed, RecallOutcome, Resolution, Span,
+    StoredMessage, TopicId,
 };
 
 use super::batches::{self, OpenBatches, Seen};
+use super::kept;
 use super::replay::Replay;
 use super::{OfflineError, SourceLog};
 
@@ -114,7 +117,7 @@ pub fn export(
         );
     })?;
     let outcomes = if has_outcomes { outcomes(log)? } else { BTreeMap::new() };
-    let mut summary = Summary {
+    let summary = Summary {
         first_index: log.begins_after().map_or(LogIndex(0), LogIndex::next),
         last_index: survey.last.map(|last| last.index),
         committed_index: survey.committed,
@@ -122,9 +125,31 @@ pub fn export(
         ..Summary::default()
     };
     let mut reader = Reader::new(log)?;
-    let (mut begins_at, mut carried, mut seen) = (None, BTreeSet::new(), Seen::default());
+    let mut output = Output { filter, outcomes, summary, seen: Seen::default(), write: &mut write };
+    let store = kept::open(log)?;
+    let (files, state) = (store.current(), Arc::clone(&reader.replay.state));
+    output.summary.problems.extend(store.damage().map(|damage| damage.to_string()));
+    // Kept messages count as part of the entry after which the log begins.
+    let base = EntryId { index: log.begins_after().unwrap_or_default(), ..EntryId::default() };
+    if log.begins_after().is_some() && reader.restored == log.begins_after() {
+        let end_of = |topic, queue| state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.stable_end);
+        let is_older = |topic, queue, span: &Span| span.first < end_of(topic, queue);
+        kept::visit((&files, &state, log.group()), is_older, |found| match &found {
+            Ok(Found { message, queue_offset: Some(offset), .. })
+                if offset.get() >= end_of(message.topic, message.queue) =>
+            {
+                Ok(())
+            }
+            _ => output.put(&mut reader, (base, true), None, found),
+        })?;
+        for (topic, queue, end) in files.queues() {
+            output.seen.insert(topic, queue, 0..end.min(end_of(topic, queue)));
+        }
+        output.summary.problems.extend(state.check_kept(&files).err());
+    }
+    let (mut begins_at, mut carried) = (None, BTreeSet::new());
     for step in log.walk() {
-        let Some(Replayed { entry, command, answer }) = reader.replay(step?)? else { continue };
+        let Some(Replayed { entry, command, answer, copies }) = reader.replay(step?)? else { continue };
         let begins_at = *begins_at.get_or_insert(entry.payload_at);
         let (state, now) = (Arc::clone(&reader.replay.state), reader.now);
         let found: Box<dyn Iterator<Item = Result<Found, String>>> = match &command {
@@ -134,7 +159,14 @@ pub fn export(
             Command::RelocateQueue(_) if answer.as_ref().is_some_and(|it| *it != Answer::Relocated(true)) => {
                 continue;
             }
-            Command::RelocateQueue(relocate) => Box::new(batches::relocated(relocate, &state, log.group())),
+            Command::RelocateQueue(relocate) => {
+                let is_copy =
+                    |found: &Found| found.queue_offset.is_some_and(|offset| copies.contains(&offset.get()));
+                Box::new(
+                    batches::relocated(relocate, &state, log.group())
+                        .filter(move |found| !found.as_ref().is_ok_and(is_copy)),
+                )
+            }
             _ => {
                 let records = records(&command, entry.payload_at).into_iter().enumerate();
                 let firsts = records
@@ -150,44 +182,103 @@ pub fn export(
             }
         };
         for (position, found) in found.enumerate() {
-            let is_copy = found.as_ref().is_ok_and(|it| it.is_stored && !seen.insert(it) && it.is_relocated);
-            if is_copy || entry.id.index < filter.from_index {
-                continue;
-            }
-            let Found { message, id, status, is_stored, queue_offset, stored_at, .. } = match found {
-                Ok(found) => found,
-                Err(error) => {
-                    summary.problems.push(format!("message {position} of entry {}: {error}", entry.id.index));
-                    continue;
-                }
-            };
-            let (topic, probable_topic) = reader.topic(message.topic);
-            if let Some(topic) = topic.as_ref().filter(|_| !filter.topics.is_empty()) {
-                if !filter.topics.contains(topic) {
-                    continue;
-                }
-                summary.unmatched_topics.retain(|unmatched| unmatched != topic);
-            }
-            if !is_stored {
-                summary.not_stored += 1;
-                continue;
-            }
-            summary.messages += 1;
-            write(Exported {
-                entry: entry.id,
-                is_known_committed: Some(entry.id.index) <= survey.committed,
-                is_exact: answer.is_some(),
-                topic,
-                probable_topic,
-                queue_offset,
-                stored_at,
-                status: id.and_then(|id| outcomes.get(&id)).copied().unwrap_or(status),
-                message,
-            })?;
+            output.put(&mut reader, (entry.id, answer.is_some()), Some(position), found)?;
         }
     }
-    summary.problems.append(&mut reader.problems);
-    Ok(summary)
+    // What is left became visible after its segment was released, or was in a damaged part of the log.
+    let (state, read, is_exact) = (Arc::clone(&reader.replay.state), reader.read.clone(), reader.is_exact);
+    let seen = std::mem::take(&mut output.seen);
+    let is_left = |topic, queue, span: &Span| {
+        let is_retained = || state.queue_bounds(topic, queue).is_some_and(|bounds| bounds.start < span.end());
+        let is_seen = seen.contains(topic, queue, span.first) && seen.contains(topic, queue, span.end() - 1);
+        !is_seen && (!is_exact || (is_retained() && !was_read(&state, &read, topic, queue, span)))
+    };
+    kept::visit((&files, &state, log.group()), is_left, |found| match &found {
+        Ok(found) if found.is_among(&seen) => Ok(()),
+        _ => output.put(&mut reader, (base, is_exact), None, found),
+    })?;
+    output.summary.problems.append(&mut reader.problems);
+    Ok(output.summary)
+}
+
+/// Whether the state has the offsets of a span in the parts of the log that were `read`. This also recognises the
+/// messages that had no offset when they were stored.
+fn was_read(
+    state: &BrokerState,
+    read: &[Range<PhysicalOffset>],
+    topic: TopicId,
+    queue: QueueId,
+    span: &Span,
+) -> bool {
+    [span.first, span.end() - 1].into_iter().all(|offset| {
+        let source = state.first_span(topic, queue, offset..offset + 1);
+        source.is_some_and(|source| read.iter().any(|part| part.contains(&source.physical)))
+    })
+}
+
+struct Output<'a> {
+    filter: &'a Filter,
+    outcomes: BTreeMap<PhysicalOffset, Status>,
+    summary: Summary,
+    seen: Seen,
+    write: &'a mut dyn FnMut(Exported) -> io::Result<()>,
+}
+
+impl Output<'_> {
+    /// `position` is that in the entry; `None` for a kept message.
+    fn put(
+        &mut self,
+        reader: &mut Reader<'_>,
+        (entry, is_exact): (EntryId, bool),
+        position: Option<usize>,
+        found: Result<Found, String>,
+    ) -> io::Result<()> {
+        let Self { filter, summary, seen, .. } = self;
+        if let (Ok(found @ Found { queue_offset: Some(offset), is_stored: true, .. }), Some(_)) =
+            (&found, position)
+        {
+            if !found.is_among(seen) {
+                seen.insert(found.message.topic, found.message.queue, offset.get()..offset.get() + 1);
+            } else if found.is_relocated {
+                return Ok(());
+            }
+        }
+        if entry.index < filter.from_index {
+            return Ok(());
+        }
+        let Found { message, id, status, is_stored, queue_offset, stored_at, .. } = match found {
+            Ok(found) => found,
+            Err(error) => {
+                let place = position.map(|at| format!("message {at} of entry {}", entry.index));
+                let problem = format!("{}: {error}", place.as_deref().unwrap_or("kept messages"));
+                summary.problems.extend((summary.problems.last() != Some(&problem)).then_some(problem));
+                return Ok(());
+            }
+        };
+        let (topic, probable_topic) = reader.topic(message.topic);
+        if let Some(topic) = topic.as_ref().filter(|_| !filter.topics.is_empty()) {
+            if !filter.topics.contains(topic) {
+                return Ok(());
+            }
+            summary.unmatched_topics.retain(|unmatched| unmatched != topic);
+        }
+        if !is_stored {
+            summary.not_stored += 1;
+            return Ok(());
+        }
+        summary.messages += 1;
+        (self.write)(Exported {
+            entry,
+            is_known_committed: position.is_none() || Some(entry.index) <= summary.committed_index,
+            is_exact,
+            topic,
+            probable_topic,
+            queue_offset,
+            stored_at,
+            status: id.and_then(|id| self.outcomes.get(&id)).copied().unwrap_or(status),
+            message,
+        })
+    }
 }
 
 /// What later entries made of half messages and delayed messages, by the offset at which they were first stored.
@@ -199,7 +290,7 @@ fn outcomes(log: &StoppedLog) -> Result<BTreeMap<PhysicalOffset, Status>, Offlin
     let (mut reader, mut outcomes) = (Reader::new(log)?, BTreeMap::new());
     let mut open_batches = OpenBatches::default();
     for step in log.walk() {
-        let Some(Replayed { entry, command, answer }) = reader.replay(step?)? else { continue };
+        let Some(Replayed { entry, command, answer, .. }) = reader.replay(step?)? else { continue };
         open_batches.follow(&command, entry.payload_at, &mut outcomes);
         let (id, status) = match (command, answer) {
             (Command::EndTransaction(end), Some(Answer::TransactionEnded(ended))) => {
@@ -236,6 +327,11 @@ pub(super) struct Found {
 }
 
 impl Found {
+    fn is_among(&self, seen: &Seen) -> bool {
+        self.queue_offset
+            .is_some_and(|offset| seen.contains(self.message.topic, self.message.queue, offset.get()))
+    }
+
     pub(super) fn at(message: StoredMessage, offset: Option<u64>, stored_at: UnixMillis) -> Self {
         let (status, queue_offset) = (Status::Stored, offset.map(QueueOffset));
         Self { message, id: None, status, is_stored: true, is_relocated: false, queue_offset, stored_at }
@@ -315,6 +411,8 @@ struct Replayed {
     command: Command,
     /// What apply answered; `None` if the state before the entry is not exactly known.
     answer: Option<Answer>,
+    /// The offsets that it relocates from a place which was read before.
+    copies: BTreeSet<u64>,
 }
 
 /// Replays a log, and resumes from a later snapshot where a part of it is unreadable.
@@ -330,6 +428,8 @@ struct Reader<'a> {
     is_exact: bool,
     /// Ids are never reused, so a name from an exact state stays right.
     names: BTreeMap<TopicId, String>,
+    /// The parts of the log that were read. The last one grows unless it is empty.
+    read: Vec<Range<PhysicalOffset>>,
     now: UnixMillis,
     problems: Vec<String>,
 }
@@ -344,6 +444,7 @@ impl<'a> Reader<'a> {
             restored: None,
             is_exact: true,
             names: BTreeMap::new(),
+            read: Vec::new(),
             now: UnixMillis(0),
             problems: Vec::new(),
         };
@@ -364,6 +465,7 @@ impl<'a> Reader<'a> {
             Step::Entry(entry, _) => entry,
             Step::Damage(damage) => {
                 self.problems.push(damage.to_string());
+                self.read.push(Range::default());
                 if let Some(last) = damage.last_lost.filter(|last| Some(*last) > self.restored) {
                     self.resume_after(last);
                 }
@@ -374,11 +476,26 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         let is_restored = Some(entry.id.index) <= self.restored;
+        let decoded = Command::decode(&entry.payload);
+        let copies = match &decoded {
+            Ok((_, Command::RelocateQueue(it))) if self.is_exact && !is_restored => {
+                let spans = it.items.iter().flat_map(|item| item.spans(PhysicalOffset(0)));
+                let copies =
+                    spans.filter(|span| was_read(&self.replay.state, &self.read, it.topic, it.queue, span));
+                copies.flat_map(|span| span.first..span.end()).collect()
+            }
+            _ => BTreeSet::new(),
+        };
         let answer = if is_restored { None } else { self.replay.apply(&entry)? };
-        match Command::decode(&entry.payload) {
+        let end = PhysicalOffset(entry.payload_at.get() + entry.payload.len() as u64);
+        match self.read.last_mut().filter(|last| !last.is_empty()) {
+            Some(last) => last.end = end,
+            None => self.read.push(entry.payload_at..end),
+        }
+        match decoded {
             Ok((stamp, command)) => {
                 self.now = self.now.max(stamp);
-                Ok(Some(Replayed { entry, command, answer: answer.filter(|_| self.is_exact) }))
+                Ok(Some(Replayed { entry, command, answer: answer.filter(|_| self.is_exact), copies }))
             }
             Err(error) => {
                 self.problems.push(format!("entry {}: {error}", entry.id.index));

@@ -13,6 +13,7 @@
 
 pub mod backup;
 mod batches;
+mod kept;
 pub mod messages;
 pub(crate) mod probe;
 pub mod recover;

@@ -141,7 +141,9 @@ impl Survivor {
                 "this replica is fenced ({reason}). Use another replica, or `ledgermq export`"
             )));
         }
-        let Contents { survey, last_at, roster, feature_level, incomplete, .. } = Contents::read(log)?;
+        let contents = Contents::read(log)?;
+        let kept_checked = contents.check_kept(contents.survey.last.unwrap_or_default().index);
+        let Contents { survey, last_at, roster, feature_level, incomplete, .. } = contents;
         let (Some(replica), None) = (log.replica(), survey.damage.first()) else {
             let damage: Vec<String> = survey.damage.iter().take(3).map(ToString::to_string).collect();
             return Err(OfflineError::Rejected(format!(
@@ -155,6 +157,7 @@ impl Survivor {
         if let Some(why) = incomplete {
             return Err(OfflineError::Rejected(format!("{why}. Use another replica, or `ledgermq export`")));
         }
+        kept_checked?;
         let empty = || OfflineError::Rejected("the log is empty; use a node that has the data".to_owned());
         let (last, old) = (survey.last.ok_or_else(empty)?, &survey.members);
         let voters: BTreeSet<NodeId> = old.voters.iter().flatten().copied().collect();

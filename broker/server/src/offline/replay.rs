@@ -9,7 +9,8 @@ use ledgermq_raft_store::offline::{StoppedLog, StoredSnapshot, Survey};
 use ledgermq_raft_store::store::{EntryKind, StoredEntry};
 use ledgermq_raft_store::{AppliedEntry, SnapshotReader, StateMachine as _};
 use ledgermq_state::{
-    Answer, BrokerState, CHECKPOINT_BYTES, CheckpointMode, Command, NobodyWaits, Roster, StateConfig,
+    Answer, BrokerState, CHECKPOINT_BYTES, CheckpointMode, Command, KeptStore, NobodyWaits, Roster,
+    StateConfig,
 };
 use tempfile::TempDir;
 
@@ -76,6 +77,7 @@ pub(super) struct Contents {
     pub(super) feature_level: FeatureLevel,
     /// Set if the state refers to messages before `base`, as on a replica that was still catching up.
     pub(super) incomplete: Option<String>,
+    pub(super) kept: KeptStore,
 }
 
 impl Contents {
@@ -83,8 +85,10 @@ impl Contents {
     pub(super) fn read(log: &StoppedLog) -> Result<Self, OfflineError> {
         let (mut base, mut last_at, mut roster) = (None, UnixMillis(0), None);
         let (mut released, mut feature_level) = (PhysicalOffset(0), FeatureLevel::FIRST);
+        let (kept, mut lacking) = (super::kept::open(log)?, None);
         if let Some(begin) = log.begins_after() {
             let (snapshot, replay) = restore_base(log, begin)?;
+            lacking = replay.state.check_kept(&kept.current()).err();
             (base, last_at, roster) = (Some(snapshot), replay.state.now(), replay.state.roster());
             (released, feature_level) = (replay.state.retained_from(), replay.state.feature_level());
         }
@@ -110,7 +114,26 @@ impl Contents {
                 "the replica lacks the retained messages between the physical offsets {released} and {at}"
             )
         });
-        Ok(Self { survey, base, last_at, roster, feature_level, incomplete })
+        Ok(Self { survey, base, last_at, roster, feature_level, incomplete: incomplete.or(lacking), kept })
+    }
+
+    /// Fails unless the kept files are whole, and fit a log that ends at `last`. Files that are ahead of it may have
+    /// offsets that the new group would assign again.
+    pub(super) fn check_kept(&self, last: LogIndex) -> Result<(), OfflineError> {
+        let files = self.kept.current();
+        let why = match self.kept.damage().or_else(|| files.files().find_map(|file| file.verify().err())) {
+            Some(damage) => damage.to_string(),
+            None if files.last_entry() > last => {
+                format!(
+                    "the kept files reflect entry {}, and the readable log ends at entry {last}",
+                    files.last_entry()
+                )
+            }
+            None => return Ok(()),
+        };
+        Err(OfflineError::Rejected(format!(
+            "{why}. Use another replica, or save the messages with `ledgermq export --to FILE`"
+        )))
     }
 }
 

@@ -164,6 +164,8 @@ pub async fn open(
                 log_bytes_max: config.topics.retention_bytes,
                 check_interval_ms: config.topics.retention_check_ms,
                 segment_bytes: config.storage.segment_size_bytes,
+                disk_free_min_bytes: config.storage.disk_free_min_bytes,
+                scrub_interval_ms: config.storage.scrub_interval_s.saturating_mul(1000),
             },
             log_room_min_bytes: config.storage.log_room_min_bytes,
             subscription_lapse: Duration::from_millis(config.topics.subscription_lapse_ms),

@@ -36,7 +36,7 @@ use ledgermq_raft_store::store::OpenError;
 use ledgermq_raft_store::{
     CONTESTED_MARKER, DIVERGED_MARKER, Environment, Group, GroupConfig, REPAIR_MARKER, StartOptions,
 };
-use ledgermq_state::{BrokerState, OpenStateError};
+use ledgermq_state::{BrokerState, KeptStore, OpenStateError};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -206,6 +206,12 @@ where
             let make_state = self.make_state.clone();
             let error = match self.on_disk(move |data_dir| make_state(data_dir.group_derived(id))).await? {
                 Ok(state) => {
+                    let disk = Arc::clone(&self.environment.disk);
+                    let kept =
+                        self.on_disk(move |data_dir| KeptStore::open(disk, &data_dir.group_log(id))).await?;
+                    state.attach_kept_store(
+                        kept.map_err(|error| format!("cannot open the kept files: {error}"))?,
+                    );
                     let machine = Arc::clone(&state) as _;
                     let opening = Group::open_with(
                         self.current_config(),

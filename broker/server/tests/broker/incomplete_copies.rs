@@ -32,7 +32,7 @@ fn purging(config: &mut BrokerConfig) {
     config.storage.purge_margin_entries = 1_000;
 }
 
-async fn admin(node: &Node) -> AdminClient<Channel> {
+pub(crate) async fn admin(node: &Node) -> AdminClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{}", node.client_addr())).expect("an address");
     AdminClient::new(endpoint.connect().await.expect("a broker")).max_decoding_message_size(usize::MAX)
 }
@@ -85,7 +85,7 @@ fn purge_and_retain(cluster: &Cluster, runtime: &Runtime) {
     }
 }
 
-fn log_of(node: &Node) -> PathBuf {
+pub(crate) fn log_of(node: &Node) -> PathBuf {
     node.config.storage.data_dir.join("groups/1/log")
 }
 
@@ -99,7 +99,7 @@ fn snapshots(node: &Node) -> Vec<PathBuf> {
 }
 
 /// `alter` sees each chunk of log entries before it is written.
-async fn back_up(
+pub(crate) async fn back_up(
     node: &Node,
     groups: &[&str],
     to: &Path,
@@ -132,7 +132,7 @@ fn all_kept() -> (Code, Vec<String>) {
     (Code::Ok, vec!["first".to_owned(), "last".to_owned()])
 }
 
-fn metric(node: &Node, name: &str) -> u64 {
+pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     let (_, text) = node.http("/metrics");
     let line = text.lines().find(|line| line.starts_with(name));
     line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or(0)

@@ -17,6 +17,7 @@ mod growth;
 mod http_api;
 mod incomplete_copies;
 mod kafka;
+mod kept_files;
 mod links;
 mod lite;
 mod members;

@@ -165,6 +165,8 @@ impl Applied {
             Command::StoreBatch(command) => self.store_batch(&command, payload_at, effects),
             Command::AppendBatches(command) => Ok(self.append_batches(&command, effects)),
             Command::RelocateQueue(command) => self.relocate(&command),
+            Command::SealQueues(command) => Ok(self.seal_queues(&command)),
+            Command::CopyRecord(_) => Ok(Answer::Copied(crate::CopyRecord::record_at(payload_at))),
             Command::SetFilters(command) => self.set_filters(command, effects),
             Command::RaiseFeatureLevel(command) => Ok(self.raise_feature_level(command)),
             Command::JoinGroup(command) => self.join_group(command, effects),

@@ -95,7 +95,8 @@ impl Applied {
         let now = self.scalars.now;
         // The message was relocated after the leader had located it, and the letter would refer to deleted bytes.
         let is_released = letter.record.physical < self.keeping.progress.released_below
-            && self.keeping.relocations.contains_key(&(topic, letter.queue.get()));
+            && (self.keeping.relocations.contains_key(&(topic, letter.queue.get()))
+                || self.keeping.seals.contains_key(&(topic, letter.queue.get())));
         match self.find_delivery(group, topic, letter.queue, letter.offset, letter.epoch) {
             Ok(_) if is_released => DeliveryOutcome::Stale,
             Ok((lease, subscription)) => {

@@ -33,6 +33,7 @@ pub(crate) mod relocation;
 pub(crate) mod retention;
 pub(crate) mod retries;
 mod roster;
+pub(crate) mod seals;
 pub(crate) mod timers;
 pub(crate) mod topic_config;
 pub(crate) mod transaction_conflicts;
@@ -157,6 +158,8 @@ pub(crate) struct Applied {
     pub(crate) generations: AllGenerations,
     pub(crate) keys: KeyIndex,
     pub(crate) keeping: Keeping,
+    /// Those of this replica.
+    pub(crate) kept: Arc<crate::kept::KeptFiles>,
     /// Where the command that is being applied starts.
     pub(crate) applying_at: PhysicalOffset,
     /// The log index of that entry.

@@ -1,5 +1,6 @@
 //! Relocation: a queue's messages are stored again at the end of the log, so that their old segments can be released
-//! (ADR 0066). Compaction is relocation with a filter.
+//! (ADR 0066). Compaction is relocation with a filter. Leaders propose it only at feature level 3; [seals](super::seals)
+//! replace it.
 //!
 //! Runs of the index are immutable, so relocated messages are entered under another key, a *lane*:
 //!
@@ -23,7 +24,7 @@ use ledgermq_common::{PhysicalOffset, QueueId};
 use super::Applied;
 use super::lite::is_lite;
 use crate::answer::{Answer, Refusal};
-use crate::command::{RelocateQueue, Relocated};
+use crate::command::RelocateQueue;
 use crate::consume_queue::{Part, QueueKey};
 use crate::encoded::encoded_fields;
 use crate::names::TopicId;
@@ -49,9 +50,17 @@ pub(crate) struct Relocation {
     pub(crate) clean_bytes: u64,
     /// Whether the current or last pass kept a tombstone.
     pub(crate) has_tombstones: bool,
-    /// The ends of completed passes with their log times, oldest first.
-    pub(crate) passes: Vec<(u64, UnixMillis)>,
+    pub(crate) passes: Passes,
 }
+
+/// The completed passes of compaction in a queue.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Passes {
+    /// Their ends and times, oldest first.
+    passes: Vec<(u64, UnixMillis)>,
+}
+
+encoded_fields!(Passes { passes });
 
 encoded_fields!(Relocation {
     lane,
@@ -83,7 +92,9 @@ impl Relocation {
     pub(crate) fn is_unfinished(&self, min: u64) -> bool {
         self.cursor.max(min) < self.former_end.max(self.pass_end)
     }
+}
 
+impl Passes {
     /// No two messages below this offset have the same key.
     pub(crate) fn clean_end(&self) -> u64 {
         self.passes.last().map_or(0, |&(end, _)| end)
@@ -99,16 +110,15 @@ impl Relocation {
         self.passes[..self.matured(now, retention_ms)].last().map_or(0, |&(end, _)| end)
     }
 
-    fn complete_pass(&mut self, now: UnixMillis, retention_ms: u64) {
+    pub(crate) fn complete(&mut self, end: u64, now: UnixMillis, retention_ms: u64) {
         self.passes.drain(..self.matured(now, retention_ms).saturating_sub(1));
-        self.passes.push((std::mem::take(&mut self.pass_end), now));
+        self.passes.push((end, now));
         if self.passes.len() > PASSES_MAX {
             let distance =
                 |&index: &usize| self.passes[index + 1].1.saturating_ms_since(self.passes[index - 1].1);
             let closest = (1..PASSES_MAX).min_by_key(distance).unwrap_or(1);
             self.passes.remove(closest);
         }
-        self.clean_bytes = self.bytes;
     }
 }
 
@@ -121,8 +131,10 @@ impl Applied {
         let config = self.topic_config(topic);
         let mut next = self.keeping.relocations.get(&key).cloned().unwrap_or_default();
         let mut is_valid = (next.lane, next.cursor) == (command.lane, command.cursor);
+        is_valid &= !self.keeping.seals.contains_key(&key);
         if let Some(pass_end) = command.pass_end {
-            is_valid &= !next.is_unfinished(range.min) && (pass_end == 0 || pass_end >= next.clean_end());
+            is_valid &=
+                !next.is_unfinished(range.min) && (pass_end == 0 || pass_end >= next.passes.clean_end());
             next = Relocation {
                 lane: self.applying_index.get(),
                 start: range.min,
@@ -146,11 +158,16 @@ impl Applied {
             next.has_tombstones |= command.has_tombstones;
             self.forget_aborted_below(topic, queue.get(), to);
             if to == next.pass_end {
-                next.complete_pass(self.scalars.now, config.number(&DELETE_RETENTION_MS).unwrap_or(u64::MAX));
+                next.passes.complete(
+                    to,
+                    self.scalars.now,
+                    config.number(&DELETE_RETENTION_MS).unwrap_or(u64::MAX),
+                );
+                (next.pass_end, next.clean_bytes) = (0, next.bytes);
             }
         } else if std::mem::take(&mut next.pass_end) > 0 {
             // The pass is abandoned, and has not seen all tombstones of earlier ones.
-            next.has_tombstones |= !next.passes.is_empty();
+            next.has_tombstones |= next.passes != Passes::default();
         }
         if self.keeping.late.let_go_below(topic, queue.get(), to) {
             self.dirty.insert(RecordKey::LateReferences(key));
@@ -168,32 +185,35 @@ impl Applied {
         for (item, record_at) in command.positioned() {
             let physical = PhysicalOffset(self.applying_at.get() + record_at);
             item.spans(physical).for_each(|span| self.index.push_span(lane, span));
-            match item {
-                Relocated::Single { message, .. } => {
-                    self.keys.add_relocated(command.topic, message, physical)
-                }
-                Relocated::Batch { record, .. } => self.keys.add_batch(record, physical),
-                Relocated::Marker { .. } => {}
-            }
+            self.keys.add_relocated(command.topic, item, physical);
             bytes += item.record_bytes() as u64;
         }
         bytes
     }
 
     /// Changes whenever a message of the queue is relocated or removed by compaction.
-    pub(crate) fn relocation_version(&self, topic: TopicId, queue: QueueId) -> (u64, u64) {
-        self.keeping.relocations.get(&(topic, queue.get())).map_or((0, 0), |of| (of.lane, of.cursor))
+    pub(crate) fn relocation_version(&self, topic: TopicId, queue: QueueId) -> (Option<(u64, u64)>, u64) {
+        (
+            self.keeping.relocations.get(&(topic, queue.get())).map(|of| (of.lane, of.cursor)),
+            self.kept.version,
+        )
     }
 
-    /// The first offset that is needed under each key of the relocated queues, sorted. It omits obsolete lanes.
+    /// The first offset that is needed under each key of the relocated and sealed queues, sorted. It omits obsolete
+    /// lanes.
     pub(crate) fn relocated_minimums(&self) -> Vec<(QueueKey, u64)> {
         let mut minimums = Vec::new();
         for (&(topic, queue), relocation) in &self.keeping.relocations {
-            let range = self.range(topic, queue).unwrap_or_default();
-            let own = Part { key: QueueKey::new(topic, QueueId(queue)), from: range.min, to: range.max };
+            let own = self.logged_part(topic, QueueId(queue));
             let needed =
                 relocation.parts(own).into_iter().filter(|part| part.from < part.to || part.key == own.key);
             minimums.extend(needed.map(|part| (part.key, part.from)));
+        }
+        for &(topic, queue) in
+            self.keeping.seals.keys().filter(|of| !self.keeping.relocations.contains_key(of))
+        {
+            let own = self.logged_part(topic, QueueId(queue));
+            minimums.push((own.key, own.from));
         }
         minimums.sort_unstable();
         minimums

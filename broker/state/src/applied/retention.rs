@@ -23,6 +23,7 @@
 //!   times and order stay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, features};
@@ -34,9 +35,10 @@ use super::lite::is_lite;
 use super::progress::Lease;
 use super::relocation::Relocation;
 use super::retries::{self, WaitingRetry};
+use super::seals::PendingSeal;
 use crate::answer::{Answer, Refusal};
 use crate::command::{
-    CarriedRecord, CarryRecords, ExpireMessages, ExpiryCause, Owed, ReleaseLog, SetTopicRetention,
+    CarriedRecord, CarryRecords, ExpireMessages, ExpiryCause, Owed, ReleaseLog, Seal, SetTopicRetention,
     TopicRetention, TransactionRef,
 };
 use crate::encoded::encoded_fields;
@@ -181,6 +183,8 @@ pub(crate) struct Keeping {
     /// Messages a group was never given, or had not acknowledged, when they went.
     pub(crate) expired_unread: BTreeMap<(ConsumerGroupId, TopicId), u64>,
     pub(crate) relocations: BTreeMap<(TopicId, u32), Relocation>,
+    pub(crate) seals: BTreeMap<(TopicId, u32), Seal>,
+    pub(crate) pending_seals: BTreeMap<(TopicId, u32), Arc<PendingSeal>>,
     pub(crate) marks: TimeMarks,
     pub(crate) progress: RetentionProgress,
 }
@@ -323,6 +327,7 @@ impl Applied {
             false => RecordKey::queues_of(topic, queue),
         });
         self.forget_aborted_below(topic, queue, min);
+        self.settle_seal((topic, queue));
         if self.keeping.late.let_go_below(topic, queue, min) {
             self.dirty.insert(RecordKey::LateReferences((topic, queue)));
         }
@@ -441,6 +446,7 @@ impl Applied {
             self.dirty.insert(RecordKey::TopicRetention(topic));
         }
         self.drop_relocations(topic);
+        self.drop_seals(topic);
         for (topic, queue) in self.keeping.late.drop_topic(topic) {
             self.dirty.insert(RecordKey::LateReferences((topic, queue)));
         }

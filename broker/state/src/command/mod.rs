@@ -49,6 +49,7 @@ mod record_batch;
 mod relocation;
 mod retention;
 mod roster;
+mod seal;
 mod send_back;
 mod timer;
 mod topic_config;
@@ -115,12 +116,14 @@ pub use producers::{
 };
 pub use quota::ChangeQuota;
 pub use record_batch::{AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchSource};
+pub(crate) use relocation::PART_BYTES;
 pub use relocation::{RelocateQueue, Relocated, RelocatedPart};
 pub use retention::{
     CarriedRecord, CarryRecords, ExpireMessages, ExpiryCause, Owed, ReleaseLog, SetTopicRetention,
     TopicRetention, encode_carried,
 };
 pub use roster::{Roster, RosterNode};
+pub use seal::{CopyRecord, Seal, SealQueues};
 pub(crate) use send_back::REFERENCE_AT;
 pub use send_back::{SendBack, TakeRetries, TakenRetry};
 pub use timer::{AppendDelayed, FireTimers, RecallTimer, encode_delayed, encoded_delayed_bytes};
@@ -258,6 +261,8 @@ commands! {
     90 StoreBatch(StoreBatch) since BASE,
     211 AppendBatches(AppendBatches) since RECORD_BATCHES,
     212 RelocateQueue(RelocateQueue) since COMPACTION,
+    213 SealQueues(SealQueues) since KEPT_FILES,
+    214 CopyRecord(CopyRecord) since KEPT_FILES,
     80 SetFilters(SetFilters) since BASE,
     100 RaiseFeatureLevel(RaiseFeatureLevel) since BASE,
     110 JoinGroup(JoinGroup) since GROUP_COORDINATOR,

@@ -22,7 +22,7 @@ use crate::encoded::{Encoded, encoded_fields};
 use crate::names::TopicId;
 
 const ITEMS_AT: usize = HEADER_BYTES + 47;
-const PART_BYTES: usize = 24;
+pub(crate) const PART_BYTES: usize = 24;
 const MARKER_ITEM_BYTES: usize = 28;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -86,8 +86,16 @@ impl Relocated {
         }
     }
 
+    pub(crate) fn put_record(&self, out: &mut BytesMut) {
+        match self {
+            Self::Single { message, .. } => out.put_slice(&message.record),
+            Self::Batch { record, .. } => record.put(out),
+            Self::Marker { .. } => {}
+        }
+    }
+
     /// Its entries in the index, if its record is at `physical`.
-    pub(crate) fn spans(&self, physical: PhysicalOffset) -> impl Iterator<Item = Span> {
+    pub fn spans(&self, physical: PhysicalOffset) -> impl Iterator<Item = Span> {
         let record_bytes = self.record_bytes() as u32;
         let span = move |first, count, tag_code, stored_at, content| Span {
             first,

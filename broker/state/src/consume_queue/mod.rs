@@ -149,6 +149,12 @@ impl ConsumeQueueIndex {
         QueueView { part, spans_max, sealed, active: active.unwrap_or_default() }
     }
 
+    /// The result counts the spans of a key, and is to be called without the lock.
+    pub(crate) fn count_spans(&self, key: QueueKey) -> impl FnOnce() -> usize + use<> {
+        let (sealed, active) = (Arc::clone(&self.sealed), self.active.extent(key).map_or(0, |of| of.len()));
+        move || active + sealed.extents(key, 0).map(|extent| extent.len()).sum::<usize>()
+    }
+
     pub(crate) fn search_timestamp(&self, part: Part, timestamp: i64) -> TimestampSearch {
         let active = self.active.extent(part.key);
         let in_active = active.and_then(|extent| extent.first_reaching(part.from, part.to, timestamp));

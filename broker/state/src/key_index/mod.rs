@@ -21,7 +21,7 @@ use ledgermq_common::PhysicalOffset;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::command::fields::fields;
-use super::command::{AppendedMessage, BatchRecord, BatchSource};
+use super::command::{BatchRecord, BatchSource, Relocated};
 use super::derived_files::FileKind;
 use super::names::TopicId;
 use super::runs::{Entry, Sealed, SortedRun, Source, merge, u32_at, u64_at};
@@ -140,6 +140,25 @@ fn hash_of(seed: u64, topic: TopicId, text: &[u8]) -> u64 {
     xxh3_64_with_seed(text, seed ^ u64::from(topic.get()))
 }
 
+fn hashes_of_single(topic: TopicId, id: &[u8], properties: &[u8]) -> impl Iterator<Item = u64> {
+    let keys = keys_in(properties).filter(|key| !key.is_empty()).take(KEYS_PER_MESSAGE_MAX);
+    std::iter::once(hash_of(ID_SEED, topic, id)).chain(keys.map(move |key| hash_of(KEY_SEED, topic, key)))
+}
+
+/// Those of its ids and keys.
+pub(crate) fn hashes_of_relocated(topic: TopicId, item: &Relocated) -> Vec<u64> {
+    match item {
+        Relocated::Single { message, .. } => {
+            hashes_of_single(topic, &message.id, message.properties()).map(relocated).collect()
+        }
+        Relocated::Batch { record, .. } => {
+            let bits = relocated(hash_in_batch(topic, 0));
+            record.hashes().map(|hash| hash ^ bits).collect()
+        }
+        Relocated::Marker { .. } => Vec::new(),
+    }
+}
+
 impl KeyIndex {
     /// A record was appended; `properties` are its encoded properties.
     pub(crate) fn add(
@@ -151,20 +170,15 @@ impl KeyIndex {
         record_bytes: u32,
     ) {
         let entry = |hash| KeyEntry { hash, physical, topic, record_bytes };
-        self.active.push(entry(hash_of(ID_SEED, topic, id)));
-        let keys = keys_in(properties).filter(|key| !key.is_empty()).take(KEYS_PER_MESSAGE_MAX);
-        self.active.extend(keys.map(|key| entry(hash_of(KEY_SEED, topic, key))));
+        self.active.extend(hashes_of_single(topic, id, properties).map(entry));
     }
 
-    pub(crate) fn add_relocated(
-        &mut self,
-        topic: TopicId,
-        message: &AppendedMessage,
-        physical: PhysicalOffset,
-    ) {
-        let first = self.active.len();
-        self.add(topic, &message.id, message.properties(), physical, message.record.len() as u32);
-        self.active[first..].iter_mut().for_each(|entry| entry.hash = relocated(entry.hash));
+    pub(crate) fn add_relocated(&mut self, topic: TopicId, item: &Relocated, physical: PhysicalOffset) {
+        if let Relocated::Batch { record, .. } = item {
+            return self.add_batch(record, physical);
+        }
+        let entry = |hash| KeyEntry { hash, physical, topic, record_bytes: item.record_bytes() as u32 };
+        self.active.extend(hashes_of_relocated(topic, item).into_iter().map(entry));
     }
 
     pub(crate) fn add_batch(&mut self, record: &BatchRecord, physical: PhysicalOffset) {

@@ -12,16 +12,19 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use hashbrown::HashMap;
+use bytes::{Bytes, BytesMut};
+use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_records::{BatchBuilder, Codec, IndexHashes, OpenBatch, Origin, Record, record_key};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{READ_FACTOR, RelocationError, Step, by_record, unreadable, whole_batch};
-use crate::command::{BatchRecord, BatchSource, RelocateQueue, Relocated, RelocatedPart, StoredMessage};
-use crate::consume_queue::{Span, SpanContent};
+use super::{Chunk, READ_FACTOR, RelocationError, Step, by_record, unreadable, whole_batch};
+use crate::command::{
+    BatchRecord, BatchSource, CopyRecord, MessageRecordError, Relocated, RelocatedPart, StoredMessage,
+};
+use crate::consume_queue::{InBatch, Span, SpanContent};
 use crate::defects::{self, Defect};
+use crate::names::TopicId;
 use crate::queue_reads::Isolation;
 
 /// A packed batch ends with the message that takes it beyond one of these.
@@ -29,12 +32,16 @@ const PACKED_BYTES_MAX: usize = 256 * 1024;
 const PACKED_PARTS_MAX: usize = 4_096;
 /// A smaller batch is merged with its neighbours even if it loses nothing.
 const COPIED_MESSAGES_MIN: u32 = 16;
+const UNSORTED_MIN: usize = 1 << 20;
 
 /// The last offset of each key in the part of a pass that no earlier pass has covered.
 #[derive(Debug)]
 pub(super) struct LatestOffsets {
-    /// By the 128-bit hash of the key.
-    offsets: HashMap<(u64, u64), u64>,
+    /// The upper 96 bits of the hash of a key, and its offset less `start`.
+    entries: Vec<u128>,
+    /// So many entries are sorted, and have different keys.
+    sorted: usize,
+    start: u64,
     unread: Range<u64>,
 }
 
@@ -84,14 +91,13 @@ fn messages<'a>(
     })
 }
 
-fn hash(key: &[u8]) -> (u64, u64) {
-    let hash = xxh3_128(key);
-    (hash as u64, (hash >> 64) as u64)
+fn hash(key: &[u8]) -> u128 {
+    xxh3_128(key) >> u32::BITS
 }
 
 impl LatestOffsets {
     pub(super) fn new(offsets: Range<u64>) -> Self {
-        Self { offsets: HashMap::new(), unread: offsets }
+        Self { entries: Vec::new(), sorted: 0, start: offsets.start, unread: offsets }
     }
 
     /// The end of the pass, once everything is read.
@@ -101,6 +107,15 @@ impl LatestOffsets {
 
     /// Returns whether everything is read. With `keys_max` keys, the pass ends at the next record.
     pub(super) fn read_more(&mut self, step: Step<'_>, keys_max: usize) -> Result<bool, RelocationError> {
+        if self.unread.is_empty() {
+            return Ok(true);
+        }
+        let entries_max = keys_max.saturating_add(keys_max / 8);
+        if self.entries.is_empty() {
+            // Growing would need the memory twice.
+            let expected = (self.unread.end - self.start).min(step.limits.keys as u64 / 4 * 5);
+            self.entries.reserve_exact(expected as usize);
+        }
         let sees_aborted = defects::is_active(Defect::AbortedSupersedes);
         let isolation = if sees_aborted { Isolation::Uncommitted } else { Isolation::Committed };
         let (spans, end) = step.spans(self.unread.clone(), isolation)?;
@@ -108,9 +123,16 @@ impl LatestOffsets {
         for of_record in by_record(&spans) {
             let first = &of_record[0];
             self.unread.start = first.first;
-            if self.offsets.len() >= keys_max {
+            if self.entries.len() >= entries_max.min(4 * self.sorted + UNSORTED_MIN) {
+                self.sort();
+            }
+            if self.entries.is_empty() {
+                self.start = first.first;
+            }
+            let is_too_far = of_record.last().is_some_and(|last| last.end() - self.start > u32::MAX.into());
+            if self.sorted >= keys_max || is_too_far {
                 self.unread.end = first.first;
-                return Ok(true);
+                break;
             }
             if bytes > step.limits.command_bytes * READ_FACTOR {
                 return Ok(false);
@@ -130,34 +152,66 @@ impl LatestOffsets {
                 Opened::Marker => {}
             }
         }
-        self.unread.start = end;
+        self.unread.start = end.min(self.unread.end);
+        if self.unread.is_empty() {
+            self.sort();
+        }
         Ok(self.unread.is_empty())
     }
 
     fn note(&mut self, key: Option<&[u8]>, offset: u64) {
-        let Some(key) = key else { return };
-        let latest = self.offsets.entry(hash(key)).or_insert(offset);
-        if !defects::is_active(Defect::CompactionKeepsFirst) {
-            *latest = offset;
-        }
+        self.entries.extend(key.map(|key| (hash(key) << u32::BITS) | u128::from(offset - self.start)));
     }
 
-    /// Fills the command with the first survivors from `from` on.
+    fn sort(&mut self) {
+        self.entries.sort_unstable();
+        self.entries.dedup_by(|later, kept| {
+            let is_same_key = (*later ^ *kept) >> u32::BITS == 0;
+            if is_same_key && !defects::is_active(Defect::CompactionKeepsFirst) {
+                *kept = *later;
+            }
+            is_same_key
+        });
+        self.sorted = self.entries.len();
+    }
+
+    fn latest(&self, key: &[u8]) -> Option<u64> {
+        let at = self.entries.binary_search_by_key(&hash(key), |entry| entry >> u32::BITS).ok()?;
+        Some(self.start + u64::from(self.entries[at] as u32))
+    }
+
+    /// The first survivors of `offsets`.
     pub(super) fn filter(
         &self,
         step: Step<'_>,
-        command: RelocateQueue,
-        from: u64,
+        offsets: Range<u64>,
         tombstones_end: u64,
-    ) -> Result<RelocateQueue, RelocationError> {
-        let (spans, to) = step.spans(from..self.end(), Isolation::Committed)?;
-        let survives = |key: Option<&[u8]>, is_null: bool, offset: u64| {
+    ) -> Result<Chunk, RelocationError> {
+        let mut chunk = self.filter_committed(step, offsets.clone(), tombstones_end)?;
+        let aborted =
+            step.state.applied_state().aborted_ranges(step.topic, step.queue.get(), offsets.start, chunk.to);
+        chunk.is_changed |= !aborted.is_empty();
+        Ok(chunk)
+    }
+
+    fn filter_committed(
+        &self,
+        step: Step<'_>,
+        offsets: Range<u64>,
+        tombstones_end: u64,
+    ) -> Result<Chunk, RelocationError> {
+        let (spans, to) = step.spans(offsets, Isolation::Committed)?;
+        let survives = |chunk: &mut Chunk, key: Option<&[u8]>, is_null: bool, offset: u64| {
             let Some(key) = key else { return true };
-            let is_superseded = self.offsets.get(&hash(key)).is_some_and(|latest| *latest != offset);
-            !(is_superseded || (is_null && offset < tombstones_end))
+            let is_superseded = self.latest(key).is_some_and(|latest| latest != offset);
+            let is_removed = is_superseded || (is_null && offset < tombstones_end);
+            chunk.is_changed |= is_removed;
+            if is_null && !is_removed {
+                chunk.first_tombstone.get_or_insert(offset);
+            }
+            !is_removed
         };
-        let command = RelocateQueue { to, is_filtered: true, ..command };
-        let (mut output, mut read_bytes) = (Output { command, bytes: 0, packing: None }, 0);
+        let (mut output, mut read_bytes) = (Output::default(), 0);
         let bytes_max = step.limits.command_bytes;
         for of_record in by_record(&spans) {
             let first = &of_record[0];
@@ -167,11 +221,11 @@ impl LatestOffsets {
             }
             let opened = Opened::read(step, first)?;
             read_bytes += opened.bytes();
+            output.chunk.note_source(first);
             match opened {
                 Opened::Single(message, item) => {
                     let (key, is_null) = (record_key(&message.properties), message.properties.is_body_null);
-                    if survives(key.as_deref(), is_null, first.first) {
-                        output.command.has_tombstones |= is_null && key.is_some();
+                    if survives(&mut output.chunk, key.as_deref(), is_null, first.first) {
                         output.copy(item);
                     }
                 }
@@ -179,33 +233,49 @@ impl LatestOffsets {
                     let mut survivors = Vec::new();
                     for message in messages(of_record, &open) {
                         let (offset, stored_at, one) = message?;
-                        if survives(one.key, one.value.is_none(), offset) {
-                            output.command.has_tombstones |= one.value.is_none() && one.key.is_some();
+                        if survives(&mut output.chunk, one.key, one.value.is_none(), offset) {
                             survivors.push((offset, stored_at, one));
                         }
                     }
-                    let is_copied = record.count() >= COPIED_MESSAGES_MIN && !open.header().is_transactional;
-                    if is_copied && survivors.len() == open.len() {
+                    let is_intact = survivors.len() == open.len() && !open.header().is_transactional;
+                    output.chunk.is_changed |= !is_intact;
+                    if is_intact && record.count() >= COPIED_MESSAGES_MIN {
                         output.copy(whole_batch(of_record, record));
                         continue;
                     }
+                    // A chunk that ended inside an intact batch would make the next one look changed.
+                    let may_end = !is_intact || open.memory_bytes() > PACKED_BYTES_MAX;
                     for (offset, stored_at, one) in survivors {
-                        if output.bytes > bytes_max {
+                        if output.bytes > bytes_max && may_end {
                             return Ok(output.finish_at(offset));
                         }
                         output.pack(&record, offset, stored_at, &one);
                     }
                 }
-                Opened::Marker => {}
+                Opened::Marker => output.chunk.is_changed = true,
             }
         }
         Ok(output.finish_at(to))
     }
 }
 
-/// A command that is being filled.
+impl CopyRecord {
+    /// Copies one message of a record. That of a batch becomes a batch of its own, in which its position is 0.
+    pub fn of_message(record: Bytes, in_batch: Option<InBatch>) -> Result<Self, MessageRecordError> {
+        let Some(InBatch { position, offset, .. }) = in_batch else { return Ok(Self { record }) };
+        let (batch, mut output, mut copy) =
+            (BatchRecord::decode(&record)?, Output::default(), BytesMut::new());
+        let missing = MessageRecordError::Payload { reason: "the batch has too few messages".to_owned() };
+        output.pack(&batch, offset, UnixMillis(0), &batch.open()?.record(position).ok_or(missing)?);
+        output.finish_at(offset + 1).items.iter().for_each(|item| item.put_record(&mut copy));
+        Ok(Self { record: copy.freeze() })
+    }
+}
+
+/// A chunk that is being filled.
+#[derive(Default)]
 struct Output {
-    command: RelocateQueue,
+    chunk: Chunk,
     /// Before compression.
     bytes: usize,
     packing: Option<Packing>,
@@ -213,6 +283,7 @@ struct Output {
 
 /// A batch of survivors from batches of the same kind.
 struct Packing {
+    queue: (TopicId, QueueId),
     kind: (Origin, Codec, Bytes),
     base_offset: u64,
     builder: BatchBuilder,
@@ -224,7 +295,7 @@ impl Output {
     fn copy(&mut self, item: Relocated) {
         self.flush();
         self.bytes += item.bytes();
-        self.command.items.push(item);
+        self.chunk.items.push(item);
     }
 
     fn pack(&mut self, of: &BatchRecord, offset: u64, stored_at: UnixMillis, record: &Record<'_>) {
@@ -240,6 +311,7 @@ impl Output {
             self.bytes += of.shared.len() + 2 * ledgermq_records::HEADER_BYTES;
         }
         let packing = self.packing.get_or_insert_with(|| Packing {
+            queue: (of.topic, of.queue),
             kind: (of.origin, codec, of.shared.clone()),
             base_offset: offset,
             builder: BatchBuilder::with_capacity(0),
@@ -262,15 +334,21 @@ impl Output {
     }
 
     fn flush(&mut self) {
-        let Some(Packing { kind: (origin, codec, shared), base_offset, builder, hashes, parts }) =
-            self.packing.take()
+        let Some(Packing {
+            queue: (topic, queue),
+            kind: (origin, codec, shared),
+            base_offset,
+            builder,
+            hashes,
+            parts,
+        }) = self.packing.take()
         else {
             return;
         };
         let (batch, summary) = builder.finish(codec);
         let record = BatchRecord {
-            topic: self.command.topic,
-            queue: self.command.queue,
+            topic,
+            queue,
             origin,
             source: BatchSource::Relocated { base_offset },
             tag_code: BatchRecord::code_of(&summary.tags),
@@ -278,11 +356,11 @@ impl Output {
             hashes: hashes.finish(),
             batch,
         };
-        self.command.items.push(Relocated::Batch { parts, record });
+        self.chunk.items.push(Relocated::Batch { parts, record });
     }
 
-    fn finish_at(mut self, to: u64) -> RelocateQueue {
+    fn finish_at(mut self, to: u64) -> Chunk {
         self.flush();
-        RelocateQueue { to, ..self.command }
+        Chunk { to, ..self.chunk }
     }
 }

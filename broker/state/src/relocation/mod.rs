@@ -1,30 +1,32 @@
-//! The leader's side of [relocation and compaction](crate::applied::relocation), without I/O of its own.
+//! Compaction, and moving the messages of a queue out of old segments.
 //!
-//! [`plan`] chooses the queues. A [`Relocator`] then makes the commands for one of them, one at a time:
-//!
-//! 1. It finishes the former lane and the pass that any leader has begun.
-//! 2. If the queue is due for compaction or its lane pins old segments, it begins a new lane.
-//! 3. It extends the lane over the messages that pin old segments and were never relocated.
-//!
-//! Each step reads the state again, so a relocator may be dropped at any time.
+//! | Module | Subject |
+//! |---|---|
+//! | [`plan`] | on the leader: which queues, and up to which offsets |
+//! | this one, [`filter`] | reading a queue in chunks, whole or compacted |
+//! | [`jobs`], [`sealer`] | on every replica: the chunks become kept files |
+//! | [`relocator`] | at feature level 3, on the leader: the chunks become log entries |
 
 mod filter;
+mod jobs;
 mod plan;
+mod relocator;
+mod sealer;
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::topic_config::DELETE_RETENTION_MS;
 use ledgermq_common::{PhysicalOffset, QueueId};
 
-use crate::command::{BatchRecord, BatchSource, RelocateQueue, Relocated, RelocatedPart};
+use crate::command::{BatchRecord, BatchSource, Relocated, RelocatedPart};
 use crate::consume_queue::{Span, SpanContent};
+use crate::kept::file::is_kept;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::queue_reads::Isolation;
-use filter::LatestOffsets;
-use plan::QueueStatus;
+pub use plan::Planning;
+pub use relocator::{RelocationStep, Relocator};
+pub use sealer::{SealError, SealLimits, SealStep, Sealer};
 
 /// Spans that one step examines. A record that compaction packs has fewer.
 const STEP_SPANS: usize = 16_384;
@@ -33,18 +35,10 @@ const READ_FACTOR: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelocationLimits {
-    /// Of one command; a single record may be larger.
+    /// Of one chunk; a single record may be larger.
     pub command_bytes: usize,
     /// A pass ends once it covers this many new keys.
     pub keys: usize,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub enum RelocationStep {
-    /// The relocator may continue if apply accepts this.
-    Propose(RelocateQueue),
-    Continue,
-    Done,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,18 +51,25 @@ pub enum RelocationError {
 
 type ReadLog<'a> = &'a dyn Fn(PhysicalOffset, u32) -> Result<Bytes, String>;
 
-#[derive(Debug)]
-pub struct Relocator {
-    pub topic: TopicId,
-    pub queue: QueueId,
-    /// Planned because its compaction is due or unfinished, and not to release segments.
-    pub is_due: bool,
-    /// Nothing of the queue is to remain below this.
-    below: PhysicalOffset,
-    begins_lane: bool,
-    /// The offset up to which the lane is extended; `None` until the first step.
-    until: Option<u64>,
-    latest: Option<LatestOffsets>,
+/// What remains of some consecutive offsets of a queue.
+#[derive(Debug, Default)]
+struct Chunk {
+    items: Vec<Relocated>,
+    /// The end of those offsets.
+    to: u64,
+    /// Compaction has removed something.
+    is_changed: bool,
+    first_tombstone: Option<u64>,
+    /// The last place in the log that was read for it.
+    origin: PhysicalOffset,
+}
+
+impl Chunk {
+    fn note_source(&mut self, span: &Span) {
+        if !is_kept(span.physical) {
+            self.origin = self.origin.max(span.physical);
+        }
+    }
 }
 
 /// What the parts of one step share.
@@ -79,85 +80,6 @@ struct Step<'a> {
     queue: QueueId,
     limits: RelocationLimits,
     log: ReadLog<'a>,
-}
-
-impl Relocator {
-    /// Does a bounded amount of work. It reads the log, and may block.
-    pub fn step(
-        &mut self,
-        state: &BrokerState,
-        now: UnixMillis,
-        limits: RelocationLimits,
-        log: ReadLog<'_>,
-    ) -> Result<RelocationStep, RelocationError> {
-        let (topic, queue) = (self.topic, self.queue);
-        let Some(status) = state.queue_status(topic, queue) else { return Ok(RelocationStep::Done) };
-        let result = self.try_step(Step { state, topic, queue, limits, log }, &status, now);
-        let has_expired =
-            || state.queue_bounds(topic, queue).is_none_or(|now| now.start > status.bounds.start);
-        if result.is_err() && has_expired() { Ok(RelocationStep::Continue) } else { result }
-    }
-
-    fn try_step(
-        &mut self,
-        step: Step<'_>,
-        status: &QueueStatus,
-        now: UnixMillis,
-    ) -> Result<RelocationStep, RelocationError> {
-        let QueueStatus { relocation, bounds, config, .. } = status;
-        let (min, from) = (bounds.start, relocation.cursor.max(bounds.start));
-        let command = RelocateQueue {
-            topic: self.topic,
-            queue: self.queue,
-            lane: relocation.lane,
-            cursor: relocation.cursor,
-            pass_end: None,
-            to: from,
-            is_filtered: false,
-            has_tombstones: false,
-            items: Vec::new(),
-        };
-        let retention_ms = config.number(&DELETE_RETENTION_MS).unwrap_or(u64::MAX);
-        let tombstones_end = relocation.tombstones_end(now, retention_ms);
-        if from < relocation.pass_end && config.is_compacted() {
-            let offsets = from.max(relocation.clean_end())..relocation.pass_end;
-            let latest = self.latest.take().filter(|latest| latest.end() == offsets.end);
-            let latest = self.latest.insert(latest.unwrap_or_else(|| LatestOffsets::new(offsets)));
-            if !latest.read_more(step, usize::MAX)? {
-                return Ok(RelocationStep::Continue);
-            }
-            return latest.filter(step, command, from, tombstones_end).map(RelocationStep::Propose);
-        }
-        if relocation.is_unfinished(min) {
-            self.latest = None;
-            return step.copy(command, from..relocation.former_end.max(from));
-        }
-
-        let until = *self.until.get_or_insert_with(|| {
-            let pinning = step.state.pinning(status, self.below);
-            self.begins_lane |= pinning.has_lane || (relocation.lane == 0 && pinning.end > min);
-            pinning.end
-        });
-        if self.begins_lane && config.is_compacted() {
-            let start = min.max(relocation.clean_end());
-            let latest = self.latest.get_or_insert_with(|| {
-                LatestOffsets::new(start..step.state.compactable_end(status, now).max(start))
-            });
-            if !latest.read_more(step, step.limits.keys)? {
-                return Ok(RelocationStep::Continue);
-            }
-            if latest.end() > min {
-                self.begins_lane = false;
-                let command = RelocateQueue { pass_end: Some(latest.end()), ..command };
-                return latest.filter(step, command, min, tombstones_end).map(RelocationStep::Propose);
-            }
-        }
-        self.latest = None;
-        if std::mem::take(&mut self.begins_lane) && until.max(from) > min {
-            return step.copy(RelocateQueue { pass_end: Some(0), ..command }, min..until.max(from));
-        }
-        if from < until { step.copy(command, from..until) } else { Ok(RelocationStep::Done) }
-    }
 }
 
 impl Step<'_> {
@@ -193,19 +115,15 @@ impl Step<'_> {
         decode(&bytes).map_err(|error| unreadable(span, error))
     }
 
-    /// Fills the command with the first records of `offsets`, unchanged.
-    fn copy(
-        self,
-        mut command: RelocateQueue,
-        offsets: Range<u64>,
-    ) -> Result<RelocationStep, RelocationError> {
-        let (spans, end) = self.spans(offsets, Isolation::Uncommitted)?;
-        command.to = end;
+    /// The first records of `offsets`, unchanged.
+    fn copy(self, offsets: Range<u64>) -> Result<Chunk, RelocationError> {
+        let (spans, to) = self.spans(offsets, Isolation::Uncommitted)?;
+        let mut chunk = Chunk { to, ..Chunk::default() };
         let mut bytes = 0;
         for of_record in by_record(&spans) {
             let first = &of_record[0];
             if bytes > 0 && bytes + first.record_bytes as usize > self.limits.command_bytes {
-                command.to = first.first;
+                chunk.to = first.first;
                 break;
             }
             let item = match first.content {
@@ -218,9 +136,10 @@ impl Step<'_> {
                 }
             };
             bytes += item.bytes();
-            command.items.push(item);
+            chunk.items.push(item);
+            chunk.note_source(first);
         }
-        Ok(RelocationStep::Propose(command))
+        Ok(chunk)
     }
 }
 

@@ -2,9 +2,12 @@
 //!
 //! | A queue is compacted when | Why |
 //! |---|---|
-//! | its uncompacted part is as large as the rest, and has 1 MiB | a pass rewrites at most twice what was produced |
+//! | its uncompacted part outside the head has 1 MiB, and half the size of the rest (at level 3: its size) | a pass writes at most three times what was produced |
 //! | a message has waited for `max.compaction.lag.ms` | the topic asks for it |
 //! | it has tombstones, and its last pass was `delete.retention.ms` ago | they are due |
+//!
+//! A pass spares the *head* of the queue, so that a consumer which is a little behind gets every message. A message
+//! leaves the head after `segment.ms`, after half of `max.compaction.lag.ms`, or when `segment.bytes` follow it.
 //!
 //! Queues are relocated when they alone pin old segments, and at most one byte is written for two that are released.
 //! That applies to compacted topics, and to those that keep messages at least twice as long as another topic or as the
@@ -12,17 +15,21 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, RETRY_TOPIC_PREFIX};
 use ledgermq_common::topic_config::{
-    DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, TopicConfig,
+    DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, SEGMENT_BYTES, SEGMENT_MS, TopicConfig,
 };
 use ledgermq_common::{PhysicalOffset, QueueId, features};
 
-use super::Relocator;
-use crate::applied::relocation::Relocation;
+use crate::applied::relocation::{Passes, Relocation};
 use crate::applied::retries;
+use crate::command::{PART_BYTES, Seal, SealQueues};
+use crate::consume_queue::{QueueKey, Span};
+use crate::kept::KeptQueue;
+use crate::kept::file::is_kept;
 use crate::machine::BrokerState;
 use crate::names::{MessageType, TopicId};
 use crate::queue_reads::QueueBounds;
@@ -31,13 +38,26 @@ use crate::retention::{CARRIED_PER_RELEASED_MAX, CARRY_OVERHEAD_BYTES};
 const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
 /// Offsets from which the bytes of a range are estimated.
 const SAMPLES: u64 = 16;
+/// Of one command.
+const SEALS_MAX: usize = 16_384;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Planning {
+    pub now: UnixMillis,
+    pub default_retention_ms: u64,
+    pub segment_bytes: u64,
+    /// Where space is short, no message before this place in the log belongs to a head.
+    pub heads_from: PhysicalOffset,
+}
 
 /// One queue at one moment.
 pub(super) struct QueueStatus {
-    topic: TopicId,
-    queue: QueueId,
+    pub(super) topic: TopicId,
+    pub(super) queue: QueueId,
     pub(super) bounds: QueueBounds,
     pub(super) relocation: Relocation,
+    pub(super) seal: Seal,
+    pub(super) kept: Arc<KeptQueue>,
     pub(super) config: TopicConfig,
 }
 
@@ -56,18 +76,23 @@ struct PlannedTopic {
 }
 
 impl QueueStatus {
-    fn relocator(&self, is_due: bool, begins_lane: bool, below: PhysicalOffset) -> Relocator {
-        let Self { topic, queue, .. } = *self;
-        Relocator { topic, queue, is_due, below, begins_lane, until: None, latest: None }
+    pub(super) fn tombstone_retention_ms(&self) -> u64 {
+        self.config.number(&DELETE_RETENTION_MS).unwrap_or(u64::MAX)
+    }
+
+    /// Whether this replica has yet to carry out the seal.
+    fn is_sealing(&self) -> bool {
+        self.kept.end.max(self.bounds.start) < self.seal.end
+            || self.kept.passes.clean_end().max(self.bounds.start) < self.seal.clean_end
     }
 
     /// The first offset that was never relocated.
     fn own_start(&self) -> u64 {
-        self.bounds.start.max(self.relocation.cursor).max(self.relocation.former_end)
+        self.bounds.start.max(self.relocation.cursor).max(self.relocation.former_end).max(self.kept.end)
     }
 
     /// The part of `bytes` of the lane that has not expired.
-    fn unexpired(&self, bytes: u64) -> u64 {
+    pub(super) fn unexpired(&self, bytes: u64) -> u64 {
         let Relocation { start, cursor, .. } = self.relocation;
         share(bytes, self.bounds.start..cursor, start..cursor)
     }
@@ -79,33 +104,73 @@ fn share(bytes: u64, part: Range<u64>, whole: Range<u64>) -> u64 {
 }
 
 impl BrokerState {
-    /// The queues to work on, in order: first those whose compaction is due, then those that pin old segments.
-    pub fn relocation_plan(
+    /// Seals the queues whose compaction is due, and those that pin old segments.
+    pub fn seal_plan(&self, planning: Planning) -> Option<SealQueues> {
+        let mut seals = BTreeMap::new();
+        let (pinning, below) = self.survey(planning, |status| {
+            seals.extend(self.due_seal(status, planning).map(|seal| ((status.topic, status.queue), seal)));
+        });
+        for status in pinning {
+            let end = self.pinning(&status, below).end.max(status.own_start());
+            if end > status.seal.end.max(status.bounds.start) {
+                let seal = seals.entry((status.topic, status.queue)).or_insert(status.seal);
+                seal.end = seal.end.max(end);
+            }
+        }
+        (!seals.is_empty()).then(|| SealQueues { seals: seals.into_iter().take(SEALS_MAX).collect() })
+    }
+
+    fn due_seal(&self, status: &QueueStatus, planning: Planning) -> Option<Seal> {
+        let QueueStatus { bounds, relocation, seal, kept, .. } = status;
+        if !status.config.is_compacted() || status.is_sealing() {
+            return None;
+        }
+        let start = seal.clean_end.max(bounds.start);
+        // What relocation has compacted, or has begun to, is taken over at once.
+        let relocated_end = relocation.passes.clean_end().max(relocation.pass_end);
+        let clean_bytes: u64 =
+            kept.sections.iter().map(|section| section.bytes_within(bounds.start..start)).sum();
+        let clean = (&kept.passes, clean_bytes / 2, kept.first_tombstone.is_some());
+        if relocated_end <= start && !self.is_compaction_due(status, clean, planning) {
+            return None;
+        }
+        let clean_end = self.compactable_end(status, start.max(relocated_end), planning);
+        let matured = kept.passes.tombstones_end(planning.now, status.tombstone_retention_ms());
+        let next = Seal {
+            end: seal.end.max(clean_end),
+            clean_end,
+            tombstones_end: seal.tombstones_end.max(matured),
+        };
+        (next != *seal).then_some(next)
+    }
+
+    /// Shows the queues that can be compacted or moved. Returns those that are worth moving, and the place in the log
+    /// below which they are to leave nothing.
+    pub(super) fn survey(
         &self,
-        now: UnixMillis,
-        default_retention_ms: u64,
-        segment_bytes: u64,
-    ) -> Vec<Relocator> {
+        planning: Planning,
+        mut visit: impl FnMut(&QueueStatus),
+    ) -> (Vec<QueueStatus>, PhysicalOffset) {
+        let Planning { default_retention_ms, segment_bytes, .. } = planning;
         let (topics, relocated_from_ms) = self.planned_topics(default_retention_ms);
         let is_movable = |topic: &PlannedTopic| {
             topic.retention_ms.is_some_and(|ms| topic.is_compacted || ms >= relocated_from_ms)
         };
-        let applied = self.applied_state();
+        let (end, applied) = (self.log_end(), self.applied_state());
         if applied.keeping.relocations.is_empty() && !topics.iter().any(is_movable) {
-            return Vec::new();
+            return (Vec::new(), PhysicalOffset(0));
         }
         let late: BTreeMap<_, _> = applied.keeping.late.oldest_of_queues().collect();
         let waiting = retries::lowest(&applied.keeping.retries);
-        let mut fixed = waiting.map_or(applied.applying_at, |(at, _)| at.min(applied.applying_at));
+        let mut fixed = waiting.map_or(end, |(at, _)| at.min(end));
         drop(applied);
 
-        let (mut plan, mut movable) = (Vec::new(), Vec::new());
+        let mut movable = Vec::new();
         for topic in &topics {
             for (queue, _) in self.queues_with_messages(topic.id) {
                 let Some(status) = self.queue_status(topic.id, queue) else { continue };
-                let is_unfinished = status.relocation.is_unfinished(status.bounds.start);
-                if is_unfinished || (topic.is_compacted && self.is_compaction_due(&status, now)) {
-                    plan.push(status.relocator(true, !is_unfinished, PhysicalOffset(0)));
+                if topic.retention_ms.is_some() {
+                    visit(&status);
                 }
                 let firsts = self.first_spans(topic.id, queue).map(|(_, span)| span.physical);
                 let Some(oldest) = firsts.chain(late.get(&(topic.id, queue.get())).copied()).min() else {
@@ -138,8 +203,7 @@ impl BrokerState {
                 break;
             }
         }
-        plan.extend(movable[..chosen].iter().map(|(_, status)| status.relocator(false, false, below)));
-        plan
+        (movable.into_iter().take(chosen).map(|(_, status)| status).collect(), below)
     }
 
     /// The topics with messages, and the shortest retention with which one is relocated.
@@ -177,40 +241,60 @@ impl BrokerState {
         let applied = self.applied_state();
         let relocation = applied.keeping.relocations.get(&(topic, queue.get())).cloned().unwrap_or_default();
         let (bounds, config) = (applied.queue_bounds(topic, queue)?, applied.topic_config(topic));
-        Some(QueueStatus { topic, queue, bounds, relocation, config })
+        let (seal, kept) = (applied.seal_of((topic, queue.get())), applied.kept.queue((topic, queue.get())));
+        Some(QueueStatus {
+            topic,
+            queue,
+            bounds,
+            relocation,
+            seal,
+            kept: kept.cloned().unwrap_or_default(),
+            config,
+        })
     }
 
-    /// The offset up to which a pass may go.
-    pub(super) fn compactable_end(&self, status: &QueueStatus, now: UnixMillis) -> u64 {
-        let old_end = match status.config.number(&MIN_COMPACTION_LAG_MS).unwrap_or(0) {
-            0 => None,
-            lag_ms => {
-                self.offset_at(status.topic, status.queue, UnixMillis(now.get().saturating_sub(lag_ms)))
-            }
-        };
-        old_end.map_or(u64::MAX, |end| end.get()).min(status.bounds.stable_end)
-    }
-
-    fn is_compaction_due(&self, status: &QueueStatus, now: UnixMillis) -> bool {
-        let QueueStatus { topic, queue, relocation, config, .. } = status;
-        let has_elapsed = |since: UnixMillis, setting| {
-            config.number(setting).is_some_and(|ms| since.saturating_add_ms(ms) <= now)
-        };
-        let last_pass = relocation.passes.last().filter(|(end, _)| *end > status.bounds.start);
-        if relocation.has_tombstones
-            && last_pass.is_some_and(|&(_, at)| has_elapsed(at, &DELETE_RETENTION_MS))
+    /// The offset up to which a pass may go, if the queue is compacted up to `start`.
+    pub(super) fn compactable_end(&self, status: &QueueStatus, start: u64, planning: Planning) -> u64 {
+        let QueueStatus { topic, queue, bounds, .. } = *status;
+        let setting = |setting| status.config.number(setting).unwrap_or(u64::MAX);
+        let end_of = |is_before: &dyn Fn(&Span) -> bool| match self.first_span(topic, queue, start..u64::MAX)
         {
+            Some(first) if !is_before(&first) => start,
+            _ => self.bisect(topic, queue, start..bounds.stable_end, is_before),
+        };
+        let older_than =
+            |ms: u64| end_of(&|span| ms == 0 || span.stored_at.saturating_add_ms(ms) < planning.now);
+        let old_end = older_than(setting(&MIN_COMPACTION_LAG_MS));
+        let heads_from = planning.heads_from;
+        let by_space =
+            end_of(&|span| span.physical < heads_from || (is_kept(span.physical) && heads_from.get() > 0));
+        let by_age = older_than(setting(&SEGMENT_MS).min(setting(&MAX_COMPACTION_LAG_MS) / 2));
+        let by_size =
+            end_of(&|span| self.estimate_bytes(status, span.end()..bounds.end) >= setting(&SEGMENT_BYTES));
+        old_end.min(by_age.max(by_size).max(by_space))
+    }
+
+    /// `due_bytes` of uncompacted messages make it due, and so do the tombstones that `passes` have left.
+    pub(super) fn is_compaction_due(
+        &self,
+        status: &QueueStatus,
+        (passes, due_bytes, has_tombstones): (&Passes, u64, bool),
+        planning: Planning,
+    ) -> bool {
+        let QueueStatus { topic, queue, bounds, config, .. } = status;
+        if !config.is_compacted() {
+            return false;
+        }
+        let start = passes.clean_end().max(bounds.start);
+        let matured = passes.tombstones_end(planning.now, status.tombstone_retention_ms());
+        if has_tombstones && matured == start && start > bounds.start {
             return true;
         }
-        let (start, end) =
-            (relocation.clean_end().max(status.bounds.start), self.compactable_end(status, now));
+        let end = self.compactable_end(status, start, planning);
         let Some(first) = self.first_span(*topic, *queue, start..end) else { return false };
-        let in_lane = relocation.bytes.saturating_sub(relocation.clean_bytes);
-        let in_lane =
-            share(in_lane, start..end, relocation.clean_end().max(relocation.start)..relocation.cursor);
-        let uncompacted = in_lane + self.estimate_bytes(status, status.own_start()..end);
-        has_elapsed(first.stored_at, &MAX_COMPACTION_LAG_MS)
-            || uncompacted >= status.unexpired(relocation.clean_bytes).max(UNCOMPACTED_BYTES_MIN)
+        let lag_ms = config.number(&MAX_COMPACTION_LAG_MS).unwrap_or(u64::MAX);
+        first.stored_at.saturating_add_ms(lag_ms) <= planning.now
+            || self.estimate_bytes(status, start..end) >= due_bytes.max(UNCOMPACTED_BYTES_MIN)
     }
 
     pub(super) fn pinning(&self, status: &QueueStatus, below: PhysicalOffset) -> Pinning {
@@ -235,11 +319,17 @@ impl BrokerState {
     /// The bytes that have to be written so that nothing of the queue remains below `below`.
     fn cost(&self, status: &QueueStatus, below: PhysicalOffset) -> u64 {
         let Pinning { has_lane, end } = self.pinning(status, below);
-        let lane = if has_lane { status.unexpired(status.relocation.bytes) } else { 0 };
+        let (lane, bytes) = (QueueKey::of_lane(status.relocation.lane), status.relocation.bytes);
+        // Each span of a lane takes room in a command beside its record.
+        let spans = || {
+            let count = self.applied_state().index.count_spans(lane);
+            count()
+        };
+        let lane = if has_lane { status.unexpired(bytes + (spans() * PART_BYTES) as u64) } else { 0 };
         CARRY_OVERHEAD_BYTES + lane + self.estimate_bytes(status, status.own_start()..end)
     }
 
-    /// Of offsets that were never relocated.
+    /// Of offsets that were never compacted.
     fn estimate_bytes(&self, status: &QueueStatus, offsets: Range<u64>) -> u64 {
         let length = offsets.end.saturating_sub(offsets.start);
         let samples = length.min(SAMPLES);

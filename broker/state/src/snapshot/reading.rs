@@ -104,6 +104,7 @@ fn is_indexed(applied: &Applied, index: &[Numbered<Run>]) -> bool {
         if let Some(relocation) = applied.keeping.relocations.get(&(key.topic(), key.queue())) {
             range.min = range.min.max(relocation.cursor).max(relocation.former_end);
         }
+        range.min = range.min.max(applied.relies_on_kept_below((key.topic(), key.queue())));
         let mut extents: Vec<(u64, u64)> = index
             .iter()
             .filter_map(|(_, run)| run.extent(key))

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use ledgermq_common::topic_config::{
-    CLEANUP_POLICY, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS,
+    CLEANUP_POLICY, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, SEGMENT_BYTES,
+    SEGMENT_MS,
 };
+use ledgermq_raft_store::io::SimulatedDisk;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -14,12 +16,12 @@ use super::*;
 use crate::applied::retention::STRETCH_BYTES;
 use crate::command::{BeginTransaction, Marker, ProducerEpoch};
 
-const SEGMENT: u64 = 4 * STRETCH_BYTES;
-const HOUR_MS: u64 = 3_600_000;
-const TOMBSTONE_MS: u64 = 10_000;
+pub(super) const SEGMENT: u64 = 4 * STRETCH_BYTES;
+pub(super) const HOUR_MS: u64 = 3_600_000;
+pub(super) const TOMBSTONE_MS: u64 = 10_000;
 const PRODUCER: ProducerEpoch = ProducerEpoch { producer: 1_000, epoch: 0 };
 /// So small that a pass takes several commands, and a queue several passes.
-const LIMITS: RelocationLimits = RelocationLimits { command_bytes: 700, keys: 6 };
+pub(super) const LIMITS: RelocationLimits = RelocationLimits { command_bytes: 700, keys: 6 };
 
 impl Replica {
     pub(super) fn set_config(&mut self, topic: TopicId, changes: &[(String, String)]) {
@@ -28,10 +30,22 @@ impl Replica {
         self.propose(&Command::ConfigureTopic(ConfigureTopic { topic, settings, changes }));
     }
 
+    pub(super) fn planning(&self) -> Planning {
+        Planning {
+            now: self.now,
+            default_retention_ms: HOUR_MS,
+            segment_bytes: SEGMENT,
+            heads_from: PhysicalOffset(0),
+        }
+    }
+
     /// Does what a leader would until it is replaced after `commands_max` commands. Returns their number.
     pub(super) fn relocate(&mut self, commands_max: usize) -> usize {
+        if self.state.kept_store().is_some() {
+            return self.seal(commands_max);
+        }
         let mut commands = 0;
-        for mut relocator in self.state.relocation_plan(self.now, HOUR_MS, SEGMENT) {
+        for mut relocator in self.state.relocation_plan(self.planning()) {
             while commands < commands_max {
                 let read = |at, bytes| Ok(self.log.record(IndexEntry::single(at, bytes, 0, UnixMillis(0))));
                 match relocator.step(&self.state, self.now, LIMITS, &read).expect("a step") {
@@ -55,9 +69,11 @@ struct Sent {
     is_open: bool,
 }
 
-struct Bed {
-    replica: Replica,
-    topic: TopicId,
+pub(super) struct Bed {
+    pub(super) replica: Replica,
+    /// That of the kept files. Without it, the bed relocates as at feature level 3.
+    pub(super) disk: Option<SimulatedDisk>,
+    pub(super) topic: TopicId,
     /// Without aborted messages.
     sent: Vec<Sent>,
     sends: u32,
@@ -70,15 +86,34 @@ impl Bed {
     fn new(directory: Option<&Path>) -> Self {
         let mut replica = Replica::open(directory, Log::default());
         let topic = replica.topic("prices", 1);
-        Self { replica, topic, sent: Vec::new(), sends: 0, sequence: 0, serial: 0, is_in_transaction: false }
+        Self {
+            replica,
+            disk: None,
+            topic,
+            sent: Vec::new(),
+            sends: 0,
+            sequence: 0,
+            serial: 0,
+            is_in_transaction: false,
+        }
     }
 
-    fn compacted(directory: Option<&Path>) -> Self {
+    pub(super) fn compacted(directory: Option<&Path>) -> Self {
         let mut bed = Self::new(directory);
         let changes =
             [CLEANUP_POLICY.to("compact"), MAX_COMPACTION_LAG_MS.to(1), DELETE_RETENTION_MS.to(TOMBSTONE_MS)];
         bed.replica.set_config(bed.topic, &changes);
         bed
+    }
+
+    pub(super) fn sealed(directory: Option<&Path>) -> (Self, SimulatedDisk) {
+        let (bed, disk) = (Self::compacted(None), SimulatedDisk::new(1));
+        let replica = Replica::with_disk(directory, bed.replica.log, &disk);
+        (Self { replica, disk: Some(disk.clone()), ..bed }, disk)
+    }
+
+    fn both() -> [Self; 2] {
+        [Self::compacted(None), Self::sealed(None).0]
     }
 
     fn note(&mut self, first: QueueOffset, pairs: &[Pair], is_open: bool) {
@@ -88,7 +123,7 @@ impl Bed {
         self.sends += 1;
     }
 
-    fn send(&mut self, pair: Pair) {
+    pub(super) fn send(&mut self, pair: Pair) {
         let mut single = message(0, &format!("id-{}", self.sends));
         single.properties.keys = pair.0.iter().cloned().collect();
         single.properties.is_body_null = pair.1.is_none();
@@ -97,12 +132,12 @@ impl Bed {
         self.note(offset, &[pair], false);
     }
 
-    fn append(&mut self, pairs: &[Pair]) {
+    pub(super) fn append(&mut self, pairs: &[Pair]) {
         let offset = self.replica.append_batch(batch(self.topic, self.sends.into(), pairs, &[])).offset;
         self.note(offset, pairs, false);
     }
 
-    fn append_in_transaction(&mut self, pairs: &[Pair]) {
+    pub(super) fn append_in_transaction(&mut self, pairs: &[Pair]) {
         if !std::mem::replace(&mut self.is_in_transaction, true) {
             self.serial += 1;
             let begin =
@@ -116,7 +151,7 @@ impl Bed {
         self.note(offset, pairs, true);
     }
 
-    fn end_transaction(&mut self, is_commit: bool) {
+    pub(super) fn end_transaction(&mut self, is_commit: bool) {
         if std::mem::take(&mut self.is_in_transaction) {
             let marker = Marker { producer: PRODUCER, serial: self.serial, is_commit };
             self.replica.propose(&Command::WriteMarkers(marker));
@@ -124,7 +159,7 @@ impl Bed {
         }
     }
 
-    fn compact(&mut self) {
+    pub(super) fn compact(&mut self) {
         self.replica.pass_ms(2);
         for _ in 0..1_000 {
             if self.replica.relocate(1_000) == 0 {
@@ -135,7 +170,7 @@ impl Bed {
     }
 
     /// Other topics fill the log, and what nothing refers to is released.
-    fn fill_and_release(&mut self, bytes: u64) -> PhysicalOffset {
+    pub(super) fn fill_and_release(&mut self, bytes: u64) -> PhysicalOffset {
         self.replica.log.skip(bytes);
         self.replica.group("filler");
         let below = self.replica.state.log_pins().edge();
@@ -143,12 +178,12 @@ impl Bed {
         below
     }
 
-    fn offsets(&self) -> Vec<u64> {
+    pub(super) fn offsets(&self) -> Vec<u64> {
         self.replica.pairs(self.topic).into_iter().map(|(offset, _)| offset).collect()
     }
 
     /// The stable messages that no later one supersedes, tombstones included.
-    fn latest(&self) -> BTreeMap<u64, Pair> {
+    pub(super) fn latest(&self) -> BTreeMap<u64, Pair> {
         let stable = || self.sent.iter().take_while(|sent| !sent.is_open);
         let last: BTreeMap<_, _> = stable().map(|sent| (&sent.pair.0, sent.offset)).collect();
         let is_latest = |sent: &&Sent| sent.pair.0.is_none() || last[&sent.pair.0] == sent.offset;
@@ -156,7 +191,7 @@ impl Bed {
     }
 
     /// A reader from the start gets only what was sent, in order, and ends with the latest value of every key.
-    fn check(&self) {
+    pub(super) fn check(&self) {
         let read = self.replica.pairs(self.topic);
         assert!(read.is_sorted_by(|a, b| a.0 < b.0));
         let stable = self.sent.iter().take_while(|sent| !sent.is_open);
@@ -173,105 +208,159 @@ impl Bed {
         }
     }
 
-    fn restart(&mut self, directory: &Path) {
+    pub(super) fn restart(&mut self, directory: &Path) {
         let digest = self.replica.state.state_digest();
         self.replica.state.close().expect("closed");
         let Replica { state, log, now } = std::mem::replace(&mut self.replica, Replica::in_memory());
         drop(state);
-        self.replica = Replica { now, ..Replica::open(Some(directory), log) };
+        let replica = match &self.disk {
+            Some(disk) => Replica::with_disk(Some(directory), log, disk),
+            None => Replica::open(Some(directory), log),
+        };
+        self.replica = Replica { now, ..replica };
         assert_eq!(self.replica.state.state_digest(), digest);
     }
 
     fn restore_from_snapshot(&mut self) {
-        let (applied, stream) = self.replica.state.snapshot().expect("a snapshot");
-        let restored = Replica::in_memory().state;
-        restored.restore(applied.expect("entries"), stream).expect("restored");
+        let restored = if let Some(disk) = &mut self.disk {
+            *disk = SimulatedDisk::new(2);
+            self.replica.copy_to(disk).state
+        } else {
+            let (applied, stream) = self.replica.state.snapshot().expect("a snapshot");
+            let restored = Replica::in_memory().state;
+            restored.restore(applied.expect("entries"), stream).expect("restored");
+            restored
+        };
         assert_eq!(restored.state_digest(), self.replica.state.state_digest());
         self.replica.state = restored;
     }
 }
 
-fn tombstone(key: &str) -> Pair {
+pub(super) fn tombstone(key: &str) -> Pair {
     (Some(key.to_owned()), None)
 }
 
 #[test]
 fn the_latest_message_of_each_key_keeps_its_offset_and_store_time() {
-    let mut bed = Bed::compacted(None);
-    bed.send(pair("a", "1"));
-    bed.append(&[pair("b", "1"), pair("c", "1"), pair("a", "2"), pair("b", "2")]);
-    bed.replica.pass_ms(500);
-    bed.send(pair("c", "2"));
-    bed.compact();
-    assert_eq!(bed.replica.pairs(bed.topic), [(3, pair("a", "2")), (4, pair("b", "2")), (5, pair("c", "2"))]);
-    let stored_at = |offset| bed.replica.state.stored_at(bed.topic, QueueId(0), offset);
-    assert_eq!([4, 5].map(stored_at), [START, START + 500].map(|ms| Some(UnixMillis(ms))));
-    assert_eq!(bed.replica.state.queue_ranges(bed.topic).expect("the topic")[0], 0..6);
+    for mut bed in Bed::both() {
+        bed.send(pair("a", "1"));
+        bed.append(&[pair("b", "1"), pair("c", "1"), pair("a", "2"), pair("b", "2")]);
+        bed.replica.pass_ms(500);
+        bed.send(pair("c", "2"));
+        bed.compact();
+        assert_eq!(
+            bed.replica.pairs(bed.topic),
+            [(3, pair("a", "2")), (4, pair("b", "2")), (5, pair("c", "2"))]
+        );
+        let stored_at = |offset| bed.replica.state.stored_at(bed.topic, QueueId(0), offset);
+        assert_eq!([4, 5].map(stored_at), [START, START + 500].map(|ms| Some(UnixMillis(ms))));
+        assert_eq!(bed.replica.state.queue_ranges(bed.topic).expect("the topic")[0], 0..6);
+    }
 }
 
 #[test]
 fn a_tombstone_outlasts_the_values_that_it_deletes_by_the_delete_retention() {
-    let mut bed = Bed::compacted(None);
-    bed.append(&[pair("a", "1"), pair("b", "1"), tombstone("a")]);
-    bed.replica.pass_ms(10 * TOMBSTONE_MS);
-    bed.compact();
-    bed.replica.pass_ms(TOMBSTONE_MS - 100);
-    bed.compact();
-    assert_eq!(bed.offsets(), [1, 2]);
-    bed.replica.pass_ms(100);
-    bed.compact();
-    assert_eq!(bed.offsets(), [1]);
+    for mut bed in Bed::both() {
+        bed.append(&[pair("a", "1"), pair("b", "1"), tombstone("a")]);
+        bed.replica.pass_ms(10 * TOMBSTONE_MS);
+        bed.compact();
+        bed.replica.pass_ms(TOMBSTONE_MS - 100);
+        bed.compact();
+        assert_eq!(bed.offsets(), [1, 2]);
+        bed.replica.pass_ms(100);
+        bed.compact();
+        assert_eq!(bed.offsets(), [1]);
+    }
 }
 
 #[test]
 fn messages_within_the_minimum_lag_and_behind_an_open_transaction_supersede_nothing() {
-    let mut bed = Bed::compacted(None);
-    bed.replica.set_config(bed.topic, &[MIN_COMPACTION_LAG_MS.to(5_000)]);
-    bed.append(&[pair("a", "1"), pair("a", "2")]);
-    bed.replica.pass_ms(6_000);
-    bed.send(pair("a", "3"));
-    bed.compact();
-    assert_eq!(bed.offsets(), [1, 2]);
+    for mut bed in Bed::both() {
+        bed.replica.set_config(bed.topic, &[MIN_COMPACTION_LAG_MS.to(5_000)]);
+        bed.append(&[pair("a", "1"), pair("a", "2")]);
+        bed.replica.pass_ms(6_000);
+        bed.send(pair("a", "3"));
+        bed.compact();
+        assert_eq!(bed.offsets(), [1, 2]);
 
-    bed.append_in_transaction(&[pair("a", "aborted")]);
-    bed.replica.pass_ms(6_000);
+        bed.append_in_transaction(&[pair("a", "aborted")]);
+        bed.replica.pass_ms(6_000);
+        bed.compact();
+        assert_eq!(bed.offsets(), [2]);
+        bed.end_transaction(false);
+        bed.replica.pass_ms(6_000);
+        bed.compact();
+        assert_eq!(bed.offsets(), [2]);
+    }
+}
+
+#[test]
+fn the_head_of_a_queue_stays_whole() {
+    for mut bed in Bed::both() {
+        bed.replica.set_config(bed.topic, &[MAX_COMPACTION_LAG_MS.to(i64::MAX)]);
+        (0..60).for_each(|_| bed.send(pair("a", &"x".repeat(50_000))));
+        bed.replica.pass_ms(HOUR_MS);
+        bed.compact();
+        assert_eq!(bed.offsets(), Vec::from_iter(0..60));
+        bed.replica.set_config(bed.topic, &[SEGMENT_BYTES.to(30 * 50_000)]);
+        bed.compact();
+        assert_eq!(bed.offsets(), Vec::from_iter(29..60));
+        (0..2).for_each(|_| bed.send(pair("a", "recent")));
+        bed.replica.set_config(bed.topic, &[SEGMENT_MS.to(60_000)]);
+        bed.compact();
+        assert_eq!(bed.offsets(), [59, 60, 61]);
+    }
+}
+
+/// Each survivor is a span of its own, which takes more room in a command than its record does.
+#[test]
+fn relocation_counts_the_spans_of_a_lane_in_its_cost() {
+    let mut bed = Bed::compacted(None);
+    let pairs = (0..2_000).flat_map(|key| [pair(&key.to_string(), "1"), pair("busy", "1")]);
+    bed.append(&Vec::from_iter(pairs));
+    let start = bed.replica.log.end;
     bed.compact();
-    assert_eq!(bed.offsets(), [2]);
-    bed.end_transaction(false);
-    bed.replica.pass_ms(6_000);
-    bed.compact();
-    assert_eq!(bed.offsets(), [2]);
+    let copy_bytes = bed.replica.log.end - start;
+    let planned = |bed: &Bed| {
+        bed.replica.state.relocation_plan(Planning { segment_bytes: 1, ..bed.replica.planning() }).len()
+    };
+    bed.fill_and_release(copy_bytes / 2);
+    assert_eq!(planned(&bed), 0, "a copy would free less than twice its size");
+    bed.fill_and_release(copy_bytes);
+    assert_eq!(planned(&bed), 1);
 }
 
 #[test]
 fn a_consumer_group_passes_removed_offsets_and_ends_their_leases() {
-    let mut bed = Bed::compacted(None);
-    let (topic, group) = (bed.topic, bed.replica.group("billing"));
-    bed.append(&[pair("a", "1"), pair("b", "1"), pair("a", "2"), pair("a", "3"), tombstone("c")]);
-    assert_eq!(offsets(&bed.replica.receive(group, topic, 1, 1_000)), [(0, 0)]);
-    for _ in 0..2 {
-        bed.compact();
-        bed.replica.pass_ms(TOMBSTONE_MS);
+    for mut bed in Bed::both() {
+        let (topic, group) = (bed.topic, bed.replica.group("billing"));
+        bed.append(&[pair("a", "1"), pair("b", "1"), pair("a", "2"), pair("a", "3"), tombstone("c")]);
+        assert_eq!(offsets(&bed.replica.receive(group, topic, 1, 1_000)), [(0, 0)]);
+        for _ in 0..2 {
+            bed.compact();
+            bed.replica.pass_ms(TOMBSTONE_MS);
+        }
+        let granted = bed.replica.receive(group, topic, 9, 1_000);
+        assert_eq!(offsets(&granted), [(0, 1), (0, 3)]);
+        bed.replica.ack(group, topic, &granted);
+        assert_eq!(bed.replica.state.lag(group, topic), Lag::default());
     }
-    let granted = bed.replica.receive(group, topic, 9, 1_000);
-    assert_eq!(offsets(&granted), [(0, 1), (0, 3)]);
-    bed.replica.ack(group, topic, &granted);
-    assert_eq!(bed.replica.state.lag(group, topic), Lag::default());
 }
 
 #[test]
 fn a_compacted_topic_does_not_expire_unless_its_policy_also_deletes() {
-    let mut bed = Bed::compacted(None);
-    bed.append(&[pair("a", "1"), pair("b", "1"), pair("a", "2")]);
-    bed.compact();
-    bed.replica.pass_ms(2 * HOUR_MS);
-    assert_eq!(bed.replica.state.expiry_plan(bed.replica.now, HOUR_MS, Some(0)), []);
-    bed.send(pair("c", "1"));
-    bed.replica.set_config(bed.topic, &[CLEANUP_POLICY.to("compact,delete")]);
-    for plan in bed.replica.state.expiry_plan(bed.replica.now, HOUR_MS, None) {
-        bed.replica.propose(&Command::ExpireMessages(plan));
+    for mut bed in Bed::both() {
+        bed.append(&[pair("a", "1"), pair("b", "1"), pair("a", "2")]);
+        bed.compact();
+        bed.replica.pass_ms(2 * HOUR_MS);
+        assert_eq!(bed.replica.state.expiry_plan(bed.replica.now, HOUR_MS, Some(0)), []);
+        bed.send(pair("c", "1"));
+        bed.replica.set_config(bed.topic, &[CLEANUP_POLICY.to("compact,delete")]);
+        for plan in bed.replica.state.expiry_plan(bed.replica.now, HOUR_MS, None) {
+            bed.replica.propose(&Command::ExpireMessages(plan));
+        }
+        assert_eq!(bed.offsets(), [3]);
     }
-    assert_eq!(bed.offsets(), [3]);
 }
 
 #[test]
@@ -387,8 +476,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 60)
 }
 
-fn run(program: &[Step], directory: Option<&Path>) {
-    let mut bed = Bed::compacted(directory);
+fn run(program: &[Step], directory: Option<&Path>, is_sealed: bool) {
+    let mut bed = if is_sealed { Bed::sealed(directory).0 } else { Bed::compacted(directory) };
     for (step, number) in program.iter().zip(0..) {
         let pair = |&(key, is_tombstone): &Write| {
             ((key > 0).then(|| format!("key-{key}")), (!is_tombstone).then(|| format!("value-{number}")))
@@ -431,15 +520,16 @@ proptest! {
 
     #[test]
     fn a_reader_always_ends_with_the_latest_values_and_at_last_nothing_else_remains(program in steps()) {
-        run(&program, None);
+        run(&program, None, false);
+run(&program, None, true);
     }
 }
 
 #[test]
 fn compaction_continues_across_checkpoints_and_restarts() {
     let mut runner = TestRunner::deterministic();
-    for _ in 0..3 {
+    for is_sealed in [false, false, false, true, true, true] {
         let directory = tempfile::tempdir().expect("a directory");
-        run(&steps().new_tree(&mut runner).expect("a program").current(), Some(directory.path()));
+        run(&steps().new_tree(&mut runner).expect("a program").current(), Some(directory.path()), is_sealed);
     }
 }

@@ -21,6 +21,7 @@ mod feature_levels;
 mod full_disk;
 mod generations;
 mod group_mode;
+mod kept_files;
 mod lite;
 mod many_topics;
 mod members;

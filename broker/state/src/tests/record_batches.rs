@@ -65,7 +65,7 @@ impl Replica {
     }
 
     pub(super) fn message_at(&self, entry: IndexEntry) -> StoredMessage {
-        let record = self.log.record(entry);
+        let record = self.bytes_of(entry);
         let Some(InBatch { position, offset, .. }) = entry.in_batch else {
             return StoredMessage::decode(&record).expect("a message record");
         };
@@ -75,7 +75,7 @@ impl Replica {
 
     /// What a consumer may read from queue 0, with the offsets.
     pub(super) fn pairs(&self, topic: TopicId) -> Vec<(u64, Pair)> {
-        let released_below = self.state.retention_view().released_below;
+        let released_below = self.state.retained_from();
         let read = |(offset, entry): (QueueOffset, IndexEntry)| {
             assert!(entry.physical >= released_below, "offset {offset} is in a released segment");
             let StoredMessage { properties, body, .. } = self.message_at(entry);

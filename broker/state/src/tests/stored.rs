@@ -10,8 +10,9 @@ const LOG: &str = include_str!("stored/log.txt");
 /// One record a line, as a snapshot has them: its key and its value.
 const RECORDS: &str = include_str!("stored/records.txt");
 
-/// The records that feature levels 2 and 3 introduced.
-const LATER_RECORDS: &str = include_str!("stored/records-levels-2-3.txt");
+/// The records that feature levels 2 and above introduced.
+const LATER_RECORDS: &str =
+    concat!(include_str!("stored/records-levels-2-3.txt"), include_str!("stored/records-level-4.txt"));
 
 /// Commands of every kind, one a line: the bytes, and the decoded command. The bytes of a released line never change.
 const COMMANDS: &str = include_str!("stored/commands.txt");

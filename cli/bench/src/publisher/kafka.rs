@@ -27,6 +27,14 @@ const RECORD_OVERHEAD_BYTES: usize = 16;
 pub(crate) struct Kafka {
     /// The messages of each request without a response, which arrive in this order.
     in_flight: VecDeque<RangeInclusive<u64>>,
+    /// The size of the [table](crate::table); without one, messages have no key.
+    keys: Option<u64>,
+}
+
+impl Kafka {
+    pub(crate) fn with_keys(keys: u64) -> Self {
+        Self { keys: Some(keys), ..Self::default() }
+    }
 }
 
 impl Dialect for Kafka {
@@ -44,7 +52,10 @@ impl Dialect for Kafka {
         for first in numbers.clone().step_by(per_batch) {
             let count = per_batch.min((numbers.end() - first + 1) as usize);
             let mut batch = BatchBuilder::with_capacity(count * (body.len() + RECORD_OVERHEAD_BYTES));
-            (0..count as u32).for_each(|delta| batch.push(delta, now, None, Some(body), std::iter::empty()));
+            for (delta, number) in (0..count as u32).zip(first..) {
+                let key = self.keys.map(|keys| crate::table::key_of_message(number, keys));
+                batch.push(delta, now, key.as_deref().map(str::as_bytes), Some(body), std::iter::empty());
+            }
             let batch = batch.finish(Codec::None).0.into_bytes();
             request(out, PRODUCE, |out| {
                 // No transactional id.

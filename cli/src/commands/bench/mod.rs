@@ -1,6 +1,7 @@
 //! `ledgermq bench`: the load generator on the command line.
 
 mod backlog;
+mod compaction;
 mod compare;
 mod kinds;
 mod local;
@@ -59,6 +60,8 @@ pub enum BenchCommand {
     Stream(stream::StreamArgs),
     /// Start a local cluster with a large backlog, and measure send latency during cold reads and retention.
     Backlog(backlog::BacklogArgs),
+    /// Start a local broker with a compacted table, and measure disk space, writes and memory under steady updates.
+    Compaction(compaction::CompactionArgs),
     /// Measure the cost of snapshots on one broker, and the memory needed to start from a snapshot.
     Snapshots(snapshots::SnapshotsArgs),
     /// Start a local cluster with a large log, and measure startup and catch-up time.
@@ -207,6 +210,7 @@ pub fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Kinds(arguments) => on_threads(1, kinds::run(arguments)),
         BenchCommand::Stream(arguments) => on_threads(1, stream::run(arguments)),
         BenchCommand::Backlog(arguments) => on_threads(1, backlog::run(arguments)),
+        BenchCommand::Compaction(arguments) => on_threads(1, compaction::run(arguments)),
         BenchCommand::Snapshots(arguments) => on_threads(1, snapshots::run(arguments)),
         BenchCommand::Recovery(arguments) => on_threads(1, recovery::run(arguments)),
         BenchCommand::Topics(arguments) => on_threads(1, topics::run(arguments)),

@@ -12,7 +12,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Returns whether the entry is about this topic, or relocates any.
+    /// Returns whether the entry is about this topic, or about kept files.
     pub fn apply(&mut self, command: &Command, answer: &Answer) -> bool {
         match (command, answer) {
             (Command::CreateTopic(create), Answer::Topic { id, .. }) if create.name == TABLE_TOPIC => {
@@ -23,10 +23,11 @@ impl Table {
             (Command::AppendBatches(append), Answer::BatchesAppended(_)) => {
                 append.batches.iter().all(|(_, record)| self.topic == Some(record.topic))
             }
-            (Command::RelocateQueue(relocate), Answer::Relocated(is_applied)) => {
-                self.compactions += u64::from(*is_applied && relocate.is_filtered);
+            (Command::SealQueues(command), Answer::Sealed(1..)) => {
+                self.compactions += u64::from(command.seals.iter().any(|(_, seal)| seal.clean_end > 0));
                 true
             }
+            (Command::SealQueues(_), Answer::Sealed(0)) | (Command::CopyRecord(_), Answer::Copied(_)) => true,
             _ => false,
         }
     }

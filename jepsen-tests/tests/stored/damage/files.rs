@@ -29,6 +29,8 @@ pub const KINDS: &[(&str, Expected)] = &[
     ("groups/N/log/N.log", Reported),
     ("groups/N/log/N.points", Reported),
     ("groups/N/log/superblock", Reported),
+    ("groups/N/log/kept/manifest", Reported),
+    ("groups/N/log/kept/*", Reported),
     ("groups/N/log/group-identity", Reported),
     ("groups/N/log/snapshots/membership", RefusedStart),
     ("groups/N/log/snapshots/snapshot-N", Reported),

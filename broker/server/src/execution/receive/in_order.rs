@@ -32,7 +32,7 @@ impl Poll<'_> {
             self.hosted.propose(skip.encode(self.hosted.now())).await?;
         }
         let loading =
-            self.hosted.group.load(plan.messages().iter().map(|m| (m.entry.physical, m.entry.record_bytes)));
+            self.hosted.load(plan.messages().iter().map(|m| (m.entry.physical, m.entry.record_bytes)));
         loading.await;
         let mut records = Records::default();
         let Judged { unwanted, is_left } = self.judge(&mut plan, &mut records, others);

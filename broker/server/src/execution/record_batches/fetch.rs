@@ -105,7 +105,7 @@ pub(super) async fn fetch(
 
     let loading = {
         let spans = selected.iter().flatten().flat_map(|of| &of.spans).filter(|span| span.record_bytes > 0);
-        hosted.group.load(spans.map(|span| (span.physical, span.record_bytes)))
+        hosted.load(spans.map(|span| (span.physical, span.record_bytes)))
     };
     loading.await;
     let (mut results, mut total) = (Vec::with_capacity(selected.len()), 0);

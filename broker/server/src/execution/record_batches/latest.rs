@@ -39,6 +39,7 @@ struct Lookup<'a> {
     topic: &'a TopicView,
     key: &'a [u8],
     ends: Instant,
+    failed_reads: u64,
 }
 
 pub(super) async fn latest(hosted: &HostedGroup, name: &TopicName, key: &[u8]) -> Result<Pulled, Refused> {
@@ -49,13 +50,14 @@ pub(super) async fn latest(hosted: &HostedGroup, name: &TopicName, key: &[u8]) -
             format!("topic {name} has other messages than NORMAL ones, so it cannot be read by key");
         return Err(Refused::new(Code::MessagePropertyConflictWithType, message));
     }
-    let lookup = Lookup { hosted, topic, key, ends: Instant::now() + SEARCH_TIME_MAX };
+    let lookup = Lookup::new(hosted, topic, key);
     let message = loop {
         // A record that is relocated during the search may be missed at both of its places.
-        let relocated = || hosted.state.retention_view().carried_records;
+        let relocated = || hosted.state.addresses_version();
         let (before, sent) = (relocated(), lookup.search(false).await?);
         let found = if sent.is_some() { sent } else { lookup.search(true).await? };
         let stored = found.map(|found| read_record(hosted, found.entry)).transpose()?.flatten();
+        lookup.check_kept()?;
         if (sent.is_some() && stored.is_some()) || relocated() == before {
             break found.zip(stored);
         }
@@ -71,15 +73,16 @@ pub(super) async fn of_each_queue(
     key: &[u8],
 ) -> Result<Pulled, Refused> {
     let topic = &hosted.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?;
-    let lookup = Lookup { hosted, topic, key, ends: Instant::now() + SEARCH_TIME_MAX };
+    let lookup = Lookup::new(hosted, topic, key);
     loop {
-        let relocated = || hosted.state.retention_view().carried_records;
+        let relocated = || hosted.state.addresses_version();
         let (before, mut values) = (relocated(), BTreeMap::new());
         for found in lookup.search_each_queue().await? {
             if let Some(stored) = read_record(hosted, found.entry)?.filter(|of| !of.properties.is_body_null) {
                 values.insert(found.queue, (found, StoredMessage { body: Bytes::new(), ..stored }));
             }
         }
+        lookup.check_kept()?;
         if relocated() == before {
             return Ok(pulled(hosted, name, values.into_values()));
         }
@@ -109,7 +112,19 @@ fn pulled(
     Pulled { messages: messages.collect(), next_offset: none, queue: none..none, was_reset: false }
 }
 
-impl Lookup<'_> {
+impl<'a> Lookup<'a> {
+    fn new(hosted: &'a HostedGroup, topic: &'a TopicView, key: &'a [u8]) -> Self {
+        let failed_reads = hosted.state.kept_store().map_or(0, |store| store.failed_reads());
+        Self { hosted, topic, key, ends: Instant::now() + SEARCH_TIME_MAX, failed_reads }
+    }
+
+    /// A message whose place could not be read would count as removed.
+    fn check_kept(&self) -> Result<(), Refused> {
+        let failed = self.hosted.state.kept_store().filter(|store| store.failed_reads() != self.failed_reads);
+        let damage = failed.and_then(|store| store.damage());
+        damage.map_or(Ok(()), |damage| Err(Refused::new(Code::InternalServerError, damage.to_string())))
+    }
+
     /// Returns the last committed message with the key in each queue, and those that are not committed yet.
     async fn search_each_queue(&self) -> Result<Vec<Candidate>, Refused> {
         let (state, topic) = (&self.hosted.state, self.topic.id);
@@ -121,7 +136,7 @@ impl Lookup<'_> {
                 let records = state.search_record_key(topic, self.key, is_relocated, before, 256);
                 let Some(last) = records.last() else { break };
                 before = last.physical;
-                let loading = self.hosted.group.load(records.iter().map(|of| (of.physical, of.record_bytes)));
+                let loading = self.hosted.load(records.iter().map(|of| (of.physical, of.record_bytes)));
                 loading.await;
                 for record in records {
                     self.pause().await?;
@@ -153,7 +168,7 @@ impl Lookup<'_> {
             let records = state.search_record_key(topic, self.key, is_relocated, before, step);
             let Some(last) = records.last() else { return Ok(best) };
             (before, step) = (last.physical, (step * 4).min(1_024));
-            let loading = self.hosted.group.load(records.iter().map(|of| (of.physical, of.record_bytes)));
+            let loading = self.hosted.load(records.iter().map(|of| (of.physical, of.record_bytes)));
             loading.await;
             for record in records {
                 let Some((queue, addresses)) = self.messages_in(record)? else { continue };

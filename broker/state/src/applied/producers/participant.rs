@@ -239,21 +239,18 @@ impl Applied {
 
     /// The offsets of the aborted batches that overlap `from..to`, in ascending order.
     pub(crate) fn aborted_ranges(&self, topic: TopicId, queue: u32, from: u64, to: u64) -> Vec<Range<u64>> {
-        let aborted = &self.producers.participant.aborted;
-        if aborted.is_empty() {
-            return Vec::new();
-        }
-        let ending_later = aborted.range((topic, queue, from.saturating_add(1))..=(topic, queue, u64::MAX));
-        ending_later.map(|(&(_, _, end), &start)| start..end).take_while(|range| range.start < to).collect()
+        self.aborted_after(topic, queue, from).take_while(|range| range.start < to).collect()
     }
 
     pub(crate) fn has_aborted(&self, topic: TopicId, queue: u32) -> bool {
-        self.producers
-            .participant
-            .aborted
-            .range((topic, queue, 0)..=(topic, queue, u64::MAX))
-            .next()
-            .is_some()
+        self.aborted_after(topic, queue, 0).next().is_some()
+    }
+
+    fn aborted_after(&self, topic: TopicId, queue: u32, from: u64) -> impl Iterator<Item = Range<u64>> {
+        let aborted = &self.producers.participant.aborted;
+        let ending_later = aborted.range((topic, queue, from.saturating_add(1))..=(topic, queue, u64::MAX));
+        self.pending_aborted((topic, queue), from)
+            .chain(ending_later.map(|(&(_, _, end), &start)| start..end))
     }
 
     /// Forgets the aborted ranges that lie wholly below `offset`.

@@ -1,0 +1,66 @@
+//! The share of kept files in `topics.retention_bytes`. A section counts only once the log has released its messages, so
+//! making a copy never takes a group over the limit.
+
+use std::collections::BTreeMap;
+
+use ledgermq_common::{PhysicalOffset, QueueId};
+
+use super::QueueRef;
+use super::section::Section;
+use crate::command::{ExpireMessages, ExpiryCause};
+use crate::machine::BrokerState;
+use crate::retention::QUEUES_PER_ENTRY_MAX;
+
+impl BrokerState {
+    /// The kept bytes of the topics whose messages never expire.
+    pub fn permanent_bytes(&self) -> u64 {
+        self.counted_sections(false).iter().map(|(_, section)| section.bytes()).sum()
+    }
+
+    /// Expires the oldest kept messages of the other topics until `bytes_max` are left. It spares those that were at
+    /// or after `spared_from` in the log.
+    pub fn kept_expiry_plan(
+        &self,
+        default_retention_ms: u64,
+        bytes_max: u64,
+        spared_from: PhysicalOffset,
+    ) -> Vec<ExpireMessages> {
+        let mut sections = self.counted_sections(true);
+        sections.sort_by_key(|(_, section)| section.last_stored_at);
+        let mut bytes: u64 = sections.iter().map(|(_, section)| section.bytes()).sum();
+        let mut plans = BTreeMap::new();
+        for ((topic, queue), section) in sections.into_iter().take(QUEUES_PER_ENTRY_MAX) {
+            if bytes <= bytes_max || section.origin >= spared_from {
+                break;
+            }
+            bytes -= section.bytes();
+            let (stored_before, cause) = (section.last_stored_at.saturating_add_ms(1), ExpiryCause::Size);
+            let retention = self.topic_retention(topic, default_retention_ms);
+            let plan = plans.entry(topic).or_insert(ExpireMessages {
+                topic,
+                stored_before,
+                cause,
+                retention,
+                queues: Vec::new(),
+            });
+            plan.stored_before = stored_before;
+            plan.queues.push((QueueId(queue), section.to));
+        }
+        plans.into_values().collect()
+    }
+
+    fn counted_sections(&self, can_expire: bool) -> Vec<(QueueRef, Section)> {
+        let counts = |&((topic, queue), section): &(QueueRef, &Section)| {
+            let applied = self.applied_state();
+            section.origin < applied.keeping.progress.released_below
+                && applied.range(topic, queue).is_some_and(|range| range.min < section.to)
+                && applied.topic_config(topic).deletes_by_age() == can_expire
+        };
+        self.kept_files()
+            .manifest
+            .sections()
+            .filter(counts)
+            .map(|(queue, section)| (queue, *section))
+            .collect()
+    }
+}
