@@ -153,19 +153,17 @@ async fn give_up(
             other => return Err(unexpected("AckMessages", &other)),
         }
     }
-    let mut letters: Vec<Letter> = deliveries
-        .iter()
-        .filter_map(|delivery| {
-            let record = record_of(hosted, delivery, &view.name, reason)?;
-            let EndedDelivery { queue, offset, epoch, .. } = *delivery;
-            Some(Letter { queue, offset, epoch, record })
-        })
-        .collect();
+    let mut letters = Vec::new();
+    for delivery @ &EndedDelivery { queue, offset, epoch, .. } in deliveries {
+        let Some(mut record) = record_of(hosted, delivery, &view.name, reason) else { continue };
+        match copy_to_log(hosted, &mut record).await {
+            Ok(()) => letters.push(Letter { queue, offset, epoch, record }),
+            Err(Ended::Refused(unreadable)) if unreadable.code == Code::InternalServerError => {}
+            Err(ended) => return Err(ended),
+        }
+    }
     if letters.is_empty() {
         return Ok(Vec::new());
-    }
-    for letter in &mut letters {
-        copy_to_log(hosted, &mut letter.record).await?;
     }
     let command = DeadLetter { consumer_group, topic, letters };
     match hosted.propose(Command::DeadLetter(command).encode(hosted.now())).await? {

@@ -32,7 +32,10 @@ static CACHED_BYTES: LazyLock<u64> = LazyLock::new(|| {
 /// Whether the message at offset 0 is too far from the end of the log for a new group to start there.
 pub(super) fn is_cold(hosted: &HostedGroup, topic: TopicId, queue: QueueId) -> bool {
     hosted.state.locate(topic, queue, QueueOffset(0)).is_some_and(|first| {
-        hosted.group.status().physical_end.get().saturating_sub(first.physical.get()) > *CACHED_BYTES
+        let kept =
+            hosted.state.kept_files().sections(topic, queue, 0..1).next().map(|section| section.origin());
+        hosted.group.status().physical_end.get().saturating_sub(kept.unwrap_or(first.physical).get())
+            > *CACHED_BYTES
     })
 }
 

@@ -3,7 +3,7 @@
 //! | Failure | Consequence |
 //! |---|---|
 //! | leadership changes | none: every replica does the same work |
-//! | a record cannot be read | its queue stays as it is and keeps its segments, with an error in the log at every check |
+//! | a record cannot be read | its queue is not compacted, with an error in the log at every check. A record of the log keeps its segment |
 //! | the disk is full | files may take half of `storage.disk_free_min_bytes`; beyond that the work is tried again |
 //! | a kept file is damaged | the replica counts as incomplete, and is replaced if the group can spare it |
 

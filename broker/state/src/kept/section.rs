@@ -243,6 +243,21 @@ impl<'a> OpenSection<'a> {
         search().unwrap_or_else(|_| Some(self.unreadable(offsets.start)))
     }
 
+    /// None of its messages was later in the log.
+    pub fn origin(self) -> PhysicalOffset {
+        self.section.origin
+    }
+
+    /// The bytes of the records that begin with a message of before this time, with their share of the index.
+    pub(super) fn bytes_stored_before(self, time: UnixMillis) -> Result<u64, KeptError> {
+        let (section, number) = (self.section, self.first_row(|row| row.first.stored_at < time)?);
+        if number == section.rows {
+            return Ok(section.bytes());
+        }
+        let before = self.row(number)?.first.physical.get() - section.address().get();
+        Ok(section.bytes() * before / (section.rows_at - section.at).max(1))
+    }
+
     pub(super) fn span_at(self, address: PhysicalOffset) -> Result<Option<Span>, KeptError> {
         let Some(number) = self.first_row(|row| row.first.physical <= address)?.checked_sub(1) else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The share of kept files in `topics.retention_bytes`. A section counts only once the log has released its messages, so
+//! The share of kept files in `topics.retention_bytes`. A message counts only once the log has released it, so
 //! making a copy never takes a group over the limit.
 
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use super::QueueRef;
 use super::section::Section;
 use crate::command::{ExpireMessages, ExpiryCause};
 use crate::machine::BrokerState;
-use crate::retention::QUEUES_PER_ENTRY_MAX;
+use crate::retention::{QUEUES_PER_ENTRY_MAX, RetentionView};
 
 impl BrokerState {
     /// The kept bytes of the topics whose messages never expire.
     pub fn permanent_bytes(&self) -> u64 {
-        self.counted_sections(false).iter().map(|(_, section)| section.bytes()).sum()
+        self.counted_sections(false).iter().map(|(.., bytes)| bytes).sum()
     }
 
     /// Expires the oldest kept messages of the other topics until `bytes_max` are left. It spares those that were at
@@ -26,14 +26,14 @@ impl BrokerState {
         spared_from: PhysicalOffset,
     ) -> Vec<ExpireMessages> {
         let mut sections = self.counted_sections(true);
-        sections.sort_by_key(|(_, section)| section.last_stored_at);
-        let mut bytes: u64 = sections.iter().map(|(_, section)| section.bytes()).sum();
+        sections.sort_by_key(|(_, section, _)| section.last_stored_at);
+        let mut bytes: u64 = sections.iter().map(|(.., bytes)| bytes).sum();
         let mut plans = BTreeMap::new();
-        for ((topic, queue), section) in sections.into_iter().take(QUEUES_PER_ENTRY_MAX) {
+        for ((topic, queue), section, counted) in sections.into_iter().take(QUEUES_PER_ENTRY_MAX) {
             if bytes <= bytes_max || section.origin >= spared_from {
                 break;
             }
-            bytes -= section.bytes();
+            bytes -= counted;
             let (stored_before, cause) = (section.last_stored_at.saturating_add_ms(1), ExpiryCause::Size);
             let retention = self.topic_retention(topic, default_retention_ms);
             let plan = plans.entry(topic).or_insert(ExpireMessages {
@@ -49,18 +49,21 @@ impl BrokerState {
         plans.into_values().collect()
     }
 
-    fn counted_sections(&self, can_expire: bool) -> Vec<(QueueRef, Section)> {
-        let counts = |&((topic, queue), section): &(QueueRef, &Section)| {
+    /// Each with the bytes that count.
+    fn counted_sections(&self, can_expire: bool) -> Vec<(QueueRef, Section, u64)> {
+        let (files, RetentionView { released_below, oldest_at, .. }) =
+            (self.kept_files(), self.retention_view());
+        let is_selected = |&((topic, queue), section): &(QueueRef, &Section)| {
             let applied = self.applied_state();
-            section.origin < applied.keeping.progress.released_below
-                && applied.range(topic, queue).is_some_and(|range| range.min < section.to)
+            applied.range(topic, queue).is_some_and(|range| range.min < section.to)
                 && applied.topic_config(topic).deletes_by_age() == can_expire
         };
-        self.kept_files()
-            .manifest
-            .sections()
-            .filter(counts)
-            .map(|(queue, section)| (queue, *section))
-            .collect()
+        let counted = |section: &Section| match section.origin < released_below {
+            true => section.bytes(),
+            // Damage is reported by the read, and must expire nothing.
+            false => files.open(section).bytes_stored_before(oldest_at.unwrap_or_default()).unwrap_or(0),
+        };
+        let selected = files.manifest.sections().filter(is_selected);
+        selected.map(|(queue, section)| (queue, *section, counted(section))).collect()
     }
 }

@@ -126,7 +126,14 @@ impl Sealer {
             Ok(false) => {}
             Ok(true) => drop(self.jobs.pop_front()),
             Err(error) => {
-                self.jobs.pop_front();
+                // A damaged kept file stops the passes of its queue, which must not keep the whole log.
+                let kept_end = self.draft.manifest.queues.get(&job.queue).map_or(0, |kept| kept.end);
+                job.offsets =
+                    kept_end.max(start().unwrap_or(u64::MAX))..state.applied_state().seal_of(job.queue).end;
+                let was_pass = matches!(std::mem::replace(&mut job.work, Work::Move), Work::Compact(_));
+                if !was_pass || job.offsets.is_empty() {
+                    self.jobs.pop_front();
+                }
                 if let Some((_, section)) = self.draft.section.take() {
                     section.discard(&mut self.draft.content);
                 }

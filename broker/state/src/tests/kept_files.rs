@@ -428,3 +428,29 @@ fn a_seal_takes_over_from_relocation_after_any_of_its_commands() {
         assert_eq!(bed.replica.pairs(bed.topic), Vec::from_iter(bed.latest()));
     }
 }
+
+#[test]
+fn a_table_that_is_being_updated_counts_against_the_size_limit() {
+    let (mut bed, _) = Bed::sealed(None);
+    bed.append(&rows(0..300, 0));
+    bed.replica.seal_large();
+    assert_eq!(bed.replica.state.permanent_bytes(), 0, "the log still has the originals");
+    (0..2).for_each(|_| _ = bed.fill_and_release(SEGMENT));
+    let table_bytes = bed.replica.state.permanent_bytes();
+    bed.send(pair("key-1", "new"));
+    bed.replica.seal_large();
+    assert!(table_bytes > 10_000 && bed.replica.state.permanent_bytes() > table_bytes * 9 / 10);
+}
+
+#[test]
+fn a_queue_with_a_damaged_file_still_leaves_the_log() {
+    let (mut bed, disk) = before_a_pass();
+    files(&disk).iter().filter(|path| path.extension().is_some()).for_each(|path| disk.flip_bit(path, 9, 0));
+    let Replica { state, log, now } = &bed.replica;
+    let read = |at, bytes| Ok(log.record(IndexEntry::single(at, bytes, 0, UnixMillis(0))));
+    let mut sealer = Sealer::plan(state, *now, SEAL_LIMITS).expect("planned").expect("a pass");
+    let steps = std::iter::repeat_with(|| sealer.step(state, *now, &read).ok());
+    assert_eq!(steps.take_while(|step| *step != Some(SealStep::Done)).filter(Option::is_none).count(), 1);
+    bed.fill_and_release(SEGMENT);
+    assert!(bed.replica.state.retained_from().get() >= 2 * SEGMENT);
+}
