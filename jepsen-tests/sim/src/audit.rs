@@ -231,6 +231,12 @@ impl Look<'_> {
 
     fn read(&self, entry: IndexEntry, what: std::fmt::Arguments<'_>) -> Option<Bytes> {
         let Self { node, running, purges_at_will, oracle } = self;
+        if let Some(kept) = running.state.kept_store().filter(|_| ledgermq_state::is_kept(entry.physical)) {
+            let read = kept.read(entry.physical, entry.record_bytes);
+            return read
+                .inspect_err(|error| oracle.violate(format_args!("node {node} cannot read {what}: {error}")))
+                .ok();
+        }
         match running.group.read(entry.physical, entry.record_bytes) {
             Ok(record) => Some(record),
             Err(error) => {
