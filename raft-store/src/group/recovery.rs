@@ -9,8 +9,10 @@
 //! | that snapshot is damaged | it is set aside, and the next older one is tried; the next start tries it again |
 //! | a snapshot cannot be read | refused with its path; nothing is deleted |
 //! | state newer than the durable log | refused: the owner rebuilds the state ([`OpenGroupError::StateAheadOfLog`]) |
+//! | the membership file is damaged | it is written again from the log and the snapshots |
 //! | anything else | the state as it is; Raft applies what is committed behind it |
 
+use std::io::ErrorKind;
 use std::ops::Range;
 
 use ledgermq_common::{LogIndex, Newer};
@@ -67,9 +69,22 @@ pub(super) fn recover(
     if let Some(purged) = purged.filter(|purged| applied.map(|id| id.index) < Some(*purged)) {
         return Err(OpenGroupError::StateBehindLog { applied: applied.map(|id| id.index), purged });
     }
-    let membership = match membership_file.load()? {
-        Some(membership) => membership,
-        None => membership_upto(store, catalog, applied)?,
+    let membership = match membership_file.load() {
+        Ok(Some(membership)) => membership,
+        Ok(None) => membership_upto(store, catalog, applied)?,
+        Err(error) if error.kind() == ErrorKind::InvalidData && Newer::of(&error).is_none() => {
+            let membership = membership_upto(store, catalog, applied)?;
+            if applied.is_some() && membership.log_id().is_none() {
+                // The base snapshot is lost too, so the owner has to replace the replica.
+                let (applied, purged) = (applied.map(|id| id.index), purged.unwrap_or_default());
+                tracing::error!(group = %store.identity().group, %error, "snapshots/membership is damaged");
+                return Err(OpenGroupError::StateBehindLog { applied, purged });
+            }
+            tracing::error!(group = %store.identity().group, %error, "snapshots/membership is damaged; writing it again");
+            membership_file.store(&membership)?;
+            membership
+        }
+        Err(error) => return Err(error.into()),
     };
     Ok(Recovered { applied, membership: Own::of(store).view_stored(&membership) })
 }

@@ -32,7 +32,7 @@ pub const KINDS: &[(&str, Expected)] = &[
     ("groups/N/log/kept/manifest", Reported),
     ("groups/N/log/kept/*", Reported),
     ("groups/N/log/group-identity", Reported),
-    ("groups/N/log/snapshots/membership", RefusedStart),
+    ("groups/N/log/snapshots/membership", Reported),
     ("groups/N/log/snapshots/snapshot-N", Reported),
     ("groups/N/log/snapshots/files/N-N/run-N", Reported),
     ("groups/N/log/snapshots/files/N-N/keys-N", Reported),
