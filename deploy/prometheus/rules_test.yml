@@ -27,6 +27,23 @@ tests:
         alertname: LedgerMQReplicaRolledBack
         exp_alerts: []
 
+  - name: a damaged index file
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_derived_damage_total{instance="broker-1"}'
+        values: "0 0 1+0x70"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: LedgerMQDerivedFilesDamaged
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: broker-1}
+            exp_annotations:
+              summary: "broker-1 found a damaged index file"
+              description: "The broker rebuilds it, and its log names the file. Check the disk."
+      - eval_time: 70m
+        alertname: LedgerMQDerivedFilesDamaged
+        exp_alerts: []
+
   - name: a commit index and a replica that do not advance
     interval: 5s
     input_series:

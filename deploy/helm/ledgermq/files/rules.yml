@@ -149,6 +149,14 @@ groups:
           summary: "{{ $labels.instance }} cannot read retained messages"
           description: "Consumers that reach these messages get errors. The broker's log reports the file and the byte range."
 
+      - alert: LedgerMQDerivedFilesDamaged
+        expr: increase(ledgermq_derived_damage_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} found a damaged index file"
+          description: "The broker rebuilds it, and its log names the file. Check the disk."
+
       - alert: LedgerMQTransactionConflicts
         expr: max by (cluster, group, kind) (ledgermq_transaction_conflicts_listed) > 0
         labels:
