@@ -53,6 +53,33 @@ fn a_leader_with_a_damaged_index_hides_no_record_and_rebuilds_the_index() -> Res
     brokers.passed()
 }
 
+#[test]
+fn deadlines_of_compaction_expire_no_messages_before_the_level_is_raised() -> Result<()> {
+    let limit = |config: String| config.replace("[topics]\n", "[topics]\nretention_bytes = 201326592\n");
+    let (mut brokers, _) = open("compaction-13f8ec9", Start::AllData, limit)?;
+    brokers.lead(1, NODES[0]);
+    brokers.run("admin topic create orders --queues 1");
+    brokers.run("admin topic set orders --retention 3d");
+    brokers.run("send --topic orders --body unconsumed");
+    brokers.run("admin topic set table max.compaction.lag.ms=1");
+    let (mut client, log) = (Client::of(&brokers.node(NODES[0])?), brokers.bed.cluster.log_path(NODES[0]));
+    let mut is_compacted = || {
+        let records = client.read("table", 0, 0);
+        records.iter().filter(|record| record.key.as_deref() == Some(b"counter")).count() == 1
+    };
+    let is_overdue = || fs::read_to_string(&log).expect("a log").contains("compaction is overdue");
+    // Each pass copies 11 MiB.
+    for number in 0..20 {
+        brokers.run(&format!("send --topic table --key counter --body {number}"));
+        eventually("a pass or a warning", || (is_overdue() || is_compacted()).then_some(()));
+    }
+    assert_eq!(Client::of(&brokers.node(NODES[0])?).offset("orders", 0, -2).offset, 0, "the order is lost");
+    assert!(is_overdue());
+    brokers.admin("cluster upgrade");
+    eventually("compaction", || is_compacted().then_some(()));
+    brokers.passed()
+}
+
 pub fn check(start: Start) -> Result<()> {
     let (mut brokers, manifest) = open_paused(start)?;
     // The first pass removed offset 588. The second one removes 8 and 592, and has reached only the former.

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | leadership changes | the next leader continues at the cursor |
 //! | the disk is nearly full | relocation may take half of the reserve to free segments; compaction waits |
+//! | the copies could expire other messages | compaction that only a deadline asks for waits, with a warning |
 //! | a record cannot be read | the queue stops at it, with an error in the log in every round |
 
 use std::sync::{Arc, Weak};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use ledgermq_common::features;
 use ledgermq_state::{Answer, Command, RelocationLimits, RelocationStep, Relocator};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::sealing::{planning, report_unreadable, running};
@@ -21,8 +22,10 @@ use super::sealing::{planning, report_unreadable, running};
 const NANOS_PER_BYTE: u64 = 19;
 /// The table of a pass then takes about 30 MiB.
 const KEYS_PER_PASS_MAX: usize = 1_500_000;
+const WARN_EVERY: Duration = Duration::from_secs(600);
 
 pub(super) async fn keep_relocating(group: Weak<HostedGroup>, every: Duration) {
+    let mut warned_at: Option<Instant> = None;
     loop {
         sleep(every).await;
         let Some(hosted) = group.upgrade() else { return };
@@ -34,6 +37,20 @@ pub(super) async fn keep_relocating(group: Weak<HostedGroup>, every: Duration) {
         plan.retain(|relocator| !relocator.is_due || hosted.has_room_for_messages());
         drop(hosted);
         for relocator in plan {
+            let Ok(hosted) = running(&group) else { return };
+            if could_expire_messages(&hosted, &relocator).await {
+                if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                    warned_at = Some(Instant::now());
+                    tracing::warn!(
+                        group = %hosted.name,
+                        topic = hosted.state.topic_by_id(relocator.topic).map(|topic| topic.name),
+                        "compaction is overdue, because its copies would take the log beyond half of \
+                         topics.retention_bytes; run `ledgermq admin cluster upgrade` to compact without copies"
+                    );
+                }
+                continue;
+            }
+            drop(hosted);
             let is_due = relocator.is_due;
             match relocate(&group, relocator).await {
                 Ok(true) => {}
@@ -47,6 +64,15 @@ pub(super) async fn keep_relocating(group: Weak<HostedGroup>, every: Duration) {
             }
         }
     }
+}
+
+/// Copies count against the size limit. Those that no sends are in proportion to leave half of it to other messages.
+async fn could_expire_messages(hosted: &HostedGroup, relocator: &Relocator) -> bool {
+    let (limit, state) = (hosted.settings.retention.log_bytes_max, Arc::clone(&hosted.state));
+    let log_bytes = state.log_end().get().saturating_sub(state.retention_view().released_below.get());
+    limit > 0
+        && relocator.deadline_bytes.is_some_and(|copied| log_bytes + copied > limit / 2)
+        && hosted.beside.run(move || state.has_expiring_messages()).await.unwrap_or(true)
 }
 
 /// Returns whether the queue is finished. The group is held for one step at a time, so that it can be closed.

@@ -50,6 +50,15 @@ pub struct Planning {
     pub heads_from: PhysicalOffset,
 }
 
+/// Why a queue is compacted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Due {
+    /// Its producers have written about as much as the pass will.
+    Growth,
+    /// A lag or a tombstone's retention has run out, however little was written.
+    Deadline,
+}
+
 /// One queue at one moment.
 pub(super) struct QueueStatus {
     pub(super) topic: TopicId,
@@ -131,7 +140,7 @@ impl BrokerState {
         let clean_bytes: u64 =
             kept.sections.iter().map(|section| section.bytes_within(bounds.start..start)).sum();
         let clean = (&kept.passes, clean_bytes / 2, kept.first_tombstone.is_some());
-        if relocated_end <= start && !self.is_compaction_due(status, clean, planning) {
+        if relocated_end <= start && self.compaction_due(status, clean, planning).is_none() {
             return None;
         }
         let clean_end = self.compactable_end(status, start.max(relocated_end), planning);
@@ -275,26 +284,27 @@ impl BrokerState {
     }
 
     /// `due_bytes` of uncompacted messages make it due, and so do the tombstones that `passes` have left.
-    pub(super) fn is_compaction_due(
+    pub(super) fn compaction_due(
         &self,
         status: &QueueStatus,
         (passes, due_bytes, has_tombstones): (&Passes, u64, bool),
         planning: Planning,
-    ) -> bool {
+    ) -> Option<Due> {
         let QueueStatus { topic, queue, bounds, config, .. } = status;
         if !config.is_compacted() {
-            return false;
+            return None;
         }
         let start = passes.clean_end().max(bounds.start);
-        let matured = passes.tombstones_end(planning.now, status.tombstone_retention_ms());
-        if has_tombstones && matured == start && start > bounds.start {
-            return true;
-        }
         let end = self.compactable_end(status, start, planning);
-        let Some(first) = self.first_span(*topic, *queue, start..end) else { return false };
+        if self.estimate_bytes(status, start..end) >= due_bytes.max(UNCOMPACTED_BYTES_MIN) {
+            return Some(Due::Growth);
+        }
+        let matured = passes.tombstones_end(planning.now, status.tombstone_retention_ms());
         let lag_ms = config.number(&MAX_COMPACTION_LAG_MS).unwrap_or(u64::MAX);
-        first.stored_at.saturating_add_ms(lag_ms) <= planning.now
-            || self.estimate_bytes(status, start..end) >= due_bytes.max(UNCOMPACTED_BYTES_MIN)
+        let is_late = |first: Span| first.stored_at.saturating_add_ms(lag_ms) <= planning.now;
+        let has_due_tombstones = has_tombstones && matured == start && start > bounds.start;
+        (has_due_tombstones || self.first_span(*topic, *queue, start..end).is_some_and(is_late))
+            .then_some(Due::Deadline)
     }
 
     pub(super) fn pinning(&self, status: &QueueStatus, below: PhysicalOffset) -> Pinning {

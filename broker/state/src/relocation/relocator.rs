@@ -12,7 +12,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId};
 
 use super::filter::LatestOffsets;
-use super::plan::{Planning, QueueStatus};
+use super::plan::{Due, Planning, QueueStatus};
 use super::{Chunk, ReadLog, RelocationError, RelocationLimits, Step};
 use crate::command::RelocateQueue;
 use crate::machine::BrokerState;
@@ -32,6 +32,8 @@ pub struct Relocator {
     pub queue: QueueId,
     /// Planned because its compaction is due or unfinished, and not to release segments.
     pub is_due: bool,
+    /// What a pass copies that only a deadline has made due. No sends are in proportion to it.
+    pub deadline_bytes: Option<u64>,
     /// Nothing of the queue is to remain below this.
     below: PhysicalOffset,
     begins_lane: bool,
@@ -46,7 +48,8 @@ impl BrokerState {
     pub fn relocation_plan(&self, planning: Planning) -> Vec<Relocator> {
         let relocator = |status: &QueueStatus, is_due, begins_lane, below| {
             let QueueStatus { topic, queue, .. } = *status;
-            Relocator { topic, queue, is_due, below, begins_lane, planning, until: None, latest: None }
+            let (deadline_bytes, until, latest) = (None, None, None);
+            Relocator { topic, queue, is_due, deadline_bytes, below, begins_lane, planning, until, latest }
         };
         let mut plan = Vec::new();
         let (pinning, below) = self.survey(planning, |status| {
@@ -54,12 +57,22 @@ impl BrokerState {
             let is_unfinished = relocation.is_unfinished(status.bounds.start);
             let clean =
                 (&relocation.passes, status.unexpired(relocation.clean_bytes), relocation.has_tombstones);
-            if is_unfinished || self.is_compaction_due(status, clean, planning) {
-                plan.push(relocator(status, true, !is_unfinished, PhysicalOffset(0)));
+            let compacting = relocator(status, true, !is_unfinished, PhysicalOffset(0));
+            if is_unfinished {
+                plan.push(compacting);
+            } else if let Some(due) = self.compaction_due(status, clean, planning) {
+                let deadline_bytes = (due == Due::Deadline).then(|| status.unexpired(relocation.bytes));
+                plan.push(Relocator { deadline_bytes, ..compacting });
             }
         });
         plan.extend(pinning.iter().map(|status| relocator(status, false, false, below)));
         plan
+    }
+
+    /// Whether a longer log can expire anything.
+    pub fn has_expiring_messages(&self) -> bool {
+        let expires = |topic| self.applied_state().topic_config(topic).deletes_by_age();
+        self.topics_with_messages().into_iter().any(expires)
     }
 }
 
