@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use ledgermq_common::message::Message;
+use ledgermq_common::message::{Message, MessageProperties};
 use ledgermq_common::{GroupName, TopicName};
+use ledgermq_records::names::BINARY_KEY;
 use ledgermq_records::record_key;
 
 use crate::catalog::PartitionedTopic;
@@ -121,6 +122,20 @@ fn place<'a>(topic: &'a PartitionedTopic, message: &mut Message) -> Result<&'a G
     })?;
     message.queue = Some(partition.queue);
     Ok(partition.group)
+}
+
+/// A message of a compacted topic must have keys, and nothing else that would be its record key.
+pub fn check_key(topic: &str, properties: &MessageProperties) -> Result<(), Refused> {
+    if properties.keys.iter().all(String::is_empty) {
+        return Err(key_missing(topic));
+    }
+    if properties.message_group.is_none() && !properties.user.contains_key(BINARY_KEY) {
+        return Ok(());
+    }
+    let why = format!(
+        "topic {topic} is compacted by the keys of its messages; remove the message group and the property {BINARY_KEY}"
+    );
+    Err(Refused::new(Code::IllegalMessageKey, why))
 }
 
 pub fn key_missing(topic: &str) -> Refused {

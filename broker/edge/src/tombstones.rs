@@ -18,9 +18,11 @@ use ledgermq_common::names::excerpt;
 use ledgermq_records::record_key;
 
 use crate::carriers::REPEATS_ONLY;
+use crate::codes::topic_not_found;
 use crate::context::CallContext;
 use crate::edge::{Edge, wrong_response};
 use crate::group_call::{Code, GroupRequest, GroupResponse, Refused, SendRequest};
+use crate::keys::check_key;
 use crate::record_batches::RecordRequest;
 use crate::users::Intent;
 
@@ -42,8 +44,16 @@ impl Edge {
         group: &GroupName,
         messages: &[Message],
     ) -> Result<(), Refused> {
-        for messages in messages.chunks(LOOKUPS_MAX) {
-            for (group, copies) in self.copies_for(context, group, messages).await? {
+        let mut is_checked = false;
+        for chunk in messages.chunks(LOOKUPS_MAX) {
+            let copies = self.copies_for(context, group, chunk).await?;
+            if !copies.is_empty()
+                && !std::mem::replace(&mut is_checked, true)
+                && self.is_malformed(context, group, messages).await?
+            {
+                return Ok(());
+            }
+            for (group, copies) in copies {
                 for copies in copies.chunks(COPIES_MAX) {
                     if !self.is_stored_by_send(context, &group, copies, 0).await? {
                         return Err(wrong_response(&group));
@@ -52,6 +62,22 @@ impl Edge {
             }
         }
         Ok(())
+    }
+
+    /// Whether the leader is going to reject the send for a key or a queue. It must then delete nothing.
+    async fn is_malformed(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+        messages: &[Message],
+    ) -> Result<bool, Refused> {
+        let name = &messages[0].topic;
+        let topic = self.ask(context, group, name).await?.ok_or_else(|| topic_not_found(name.as_str()))?;
+        let open = topic.config.read_queues_of(topic.queues).max(topic.config.write_queues_of(topic.queues));
+        Ok(messages.iter().any(|message| {
+            check_key(name.as_str(), &message.properties).is_err()
+                || message.queue.is_some_and(|queue| queue.get() >= open)
+        }))
     }
 
     /// An atomic batch has no effect unless it is stored, so it cannot be preceded by copies.

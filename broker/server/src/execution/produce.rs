@@ -407,7 +407,7 @@ fn check_topic(name: &TopicName, topic: &TopicView, sent: &[Sent<'_>]) -> Result
     let is_compacted = topic.config.is_compacted();
     to_store.try_for_each(|sent| {
         if is_compacted {
-            super::topic_config::check_key(topic, &sent.message.properties)?;
+            ledgermq_edge::keys::check_key(&topic.name, &sent.message.properties)?;
         }
         super::topic_config::check_send(topic, sent.message.queue.filter(|_| has_chosen_queue(sent.message)))
     })

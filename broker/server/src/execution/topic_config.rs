@@ -10,7 +10,6 @@
 //! As in RocketMQ, a producer that chooses the queue is closed out by its route alone. Its route is up to 30 s old,
 //! and its sends must not fail meanwhile.
 
-use ledgermq_common::message::MessageProperties;
 use ledgermq_common::topic_config::{
     Effect, MESSAGE_TYPE, READ_QUEUES, RETENTION_MS, TopicConfig, Values, WRITE_QUEUES, message_type, perm,
     validate,
@@ -18,9 +17,7 @@ use ledgermq_common::topic_config::{
 use ledgermq_common::{FeatureLevel, QueueId, features};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::keys::key_missing;
 use ledgermq_proto::admin as wire;
-use ledgermq_records::names::BINARY_KEY;
 use ledgermq_state::{
     Answer, Command, ConfigureTopic, KV_CONFIG_BYTES_MAX, MessageType, SetKvConfig, SetRevokedPerm,
     TopicSettings, TopicView,
@@ -46,21 +43,6 @@ pub(super) fn check_send(topic: &TopicView, queue: Option<QueueId>) -> Result<()
         _ => return Ok(()),
     };
     Err(Refused::new(Code::Forbidden, format!("{why}; `ledgermq admin topic configure` changes that")))
-}
-
-/// A message of a compacted topic must have keys, and nothing else that would be its record key.
-pub(super) fn check_key(topic: &TopicView, properties: &MessageProperties) -> Result<(), Refused> {
-    if properties.keys.iter().all(String::is_empty) {
-        return Err(key_missing(&topic.name));
-    }
-    if properties.message_group.is_none() && !properties.user.contains_key(BINARY_KEY) {
-        return Ok(());
-    }
-    let why = format!(
-        "topic {} is compacted by the keys of its messages; remove the message group and the property {BINARY_KEY}",
-        topic.name
-    );
-    Err(Refused::new(Code::IllegalMessageKey, why))
 }
 
 pub(super) fn check_receive(name: &str, config: &TopicConfig, revoked_perm: u8) -> Result<(), Refused> {

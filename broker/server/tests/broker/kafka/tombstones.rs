@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ledgermq_common::TopicName;
 use ledgermq_common::headers::NULL_BODY_PROPERTY;
 use ledgermq_common::message::Message;
+use ledgermq_common::{GroupName, QueueId, TopicName};
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::Code;
 use ledgermq_records::{BatchBuilder, Codec};
@@ -65,6 +65,33 @@ fn a_deletion_reaches_each_queue_that_has_the_key_and_its_retry_loses_no_later_v
         write(&mut client, 5, "abc", Some(b"new address"));
         assert!(delete()[0].is_repeat);
         assert_eq!(last_values(&mut client, 8)[5], Some(true), "the later value is lost");
+    }
+}
+
+#[test]
+fn a_send_that_is_rejected_for_a_queue_or_a_key_deletes_nothing() {
+    let cluster = start_with(1, |_| {});
+    let (node, mut client) = (&cluster.nodes[0], Client::of(&cluster.nodes[0]));
+    client.create("users");
+    configure(node, &json!({ "cleanup.policy": "compact" }));
+    write(&mut client, 0, "abc", Some(b"address"));
+    let (topic, group) = (TopicName::parse("users").expect("a name"), GroupName::parse("g").expect("a name"));
+    let message = |queue, keys: &[&str]| {
+        let mut message = Message::new(topic.clone(), format!("{queue} {keys:?}"), "-".into());
+        message.properties.keys = keys.iter().map(ToString::to_string).collect();
+        message.properties.user.insert(NULL_BODY_PROPERTY.to_owned(), "true".to_owned());
+        Message { queue: Some(QueueId(queue)), ..message }
+    };
+    for (messages, code) in [
+        (vec![message(99, &["abc"])], Code::BadRequest),
+        (vec![message(1, &["abc"]), message(1, &[])], Code::IllegalMessageKey),
+    ] {
+        let (context, messages) = (CallContext::internal(PATIENCE), Arc::new(messages));
+        let sent = node.at_edge(async |edge| {
+            edge.send_to(&context, &[&edge.admit_send()?], &group, &topic, &messages, 0).await
+        });
+        assert_eq!(sent.map(drop).map_err(|refused| refused.code), Err(code));
+        assert_eq!(last_values(&mut client, 2), [Some(true), None], "the value is lost");
     }
 }
 
