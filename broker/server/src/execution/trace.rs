@@ -196,6 +196,7 @@ fn facts(
     }
     let retention = hosted.state.topic_retention(topic.id, hosted.settings.retention.retention_ms);
     match (retention.retention_ms, state.visible_ms) {
+        _ if !topic.config.deletes_by_age() => tell("kept", "until its key is written again".to_owned()),
         (0, _) => tell("kept", "for ever".to_owned()),
         (_, 0) => {}
         (ms, visible_ms) => tell("kept until", visible_ms.saturating_add(ms).to_string()),
