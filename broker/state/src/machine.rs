@@ -322,8 +322,17 @@ impl BrokerState {
 
     /// Call it before the group opens. A state without kept files carries out no seal.
     pub fn attach_kept_store(&self, store: KeptStore) {
-        let kept = self.kept.get_or_init(|| Arc::new(store)).current();
-        self.applied.write().attach_kept(kept);
+        self.attach_kept_files(self.kept.get_or_init(|| Arc::new(store)).current());
+    }
+
+    /// For a state that only replays a log.
+    pub fn attach_kept_files(&self, files: Arc<KeptFiles>) {
+        self.applied.write().attach_kept(files);
+    }
+
+    /// Fails if sealed messages are neither in the attached files nor in a log that starts at `log_start`.
+    pub fn check_pending_seals(&self, log_start: PhysicalOffset) -> Result<(), String> {
+        self.applied.read().check_pending_seals(log_start)
     }
 
     pub fn kept_store(&self) -> Option<&Arc<KeptStore>> {

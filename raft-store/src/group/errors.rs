@@ -27,7 +27,7 @@ pub enum OpenGroupError {
     /// The log starts behind the state, and no snapshot fills the gap.
     #[error(
         "the state is applied up to {applied:?}, the log starts after {purged}, and no usable snapshot \
-         covers the gap"
+         covers the gap; the earlier errors in the broker's log name the damaged or missing files"
     )]
     StateBehindLog { applied: Option<LogIndex>, purged: LogIndex },
     /// The log is intact, and its history is not the group's. Its owner sets it aside.

@@ -123,7 +123,7 @@ impl<'a> Plan<'a> {
         let mut next = LogIndex(0);
         if let Some(snapshot) = &self.contents.base {
             let mut body = whole_body(self.log, snapshot)?;
-            if let Some((prefix, _)) = self.contents.kept.copy_prefix(snapshot.body())? {
+            if let Some((prefix, _)) = self.contents.kept.store.copy_prefix(snapshot.body())? {
                 body = Box::new(prefix.chain(body));
             }
             let mut base = snapshot.base(body);

@@ -1,19 +1,42 @@
-//! The messages of kept files, for an [export](super::messages).
+//! The kept files of a stopped log, and their messages for an [export](super::messages).
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use ledgermq_common::{GroupId, QueueId};
-use ledgermq_raft_store::io::ReadOnlyDisk;
+use ledgermq_raft_store::io::{ReadOnlyDisk, RealDisk};
 use ledgermq_raft_store::offline::StoppedLog;
 use ledgermq_state::{
     BatchRecord, BrokerState, KeptFiles, KeptStore, OpenedBatch, Span, SpanContent, StoredMessage, TopicId,
 };
+use tempfile::TempDir;
 
 use super::messages::{Found, Status};
 
-pub(super) fn open(log: &StoppedLog) -> io::Result<KeptStore> {
-    KeptStore::open(Arc::new(ReadOnlyDisk), log.directory())
+pub(super) struct Kept {
+    pub(super) store: KeptStore,
+    _unpacked: Option<TempDir>,
+}
+
+/// Until its first start, a restored log has its kept files inside the base snapshot.
+pub(super) fn open(log: &StoppedLog) -> io::Result<Kept> {
+    let own = Kept { store: KeptStore::open(Arc::new(ReadOnlyDisk), log.directory())?, _unpacked: None };
+    let base = log.snapshots()?.into_iter().find(|snapshot| Some(snapshot.id().index) == log.begins_after());
+    let unpack = || {
+        let Some(base) = base else { return Ok(None) };
+        if !own.store.lacks_copy(base.body(), base.id().index)? {
+            return Ok(None);
+        }
+        let directory = tempfile::Builder::new().prefix("ledgermq-kept-").tempdir()?;
+        let store = KeptStore::open(Arc::new(RealDisk), directory.path())?;
+        store.unpack_copy(base.body(), base.id().index)?;
+        io::Result::Ok(Some(Kept { store, _unpacked: Some(directory) }))
+    };
+    match unpack() {
+        // Every caller also restores the base snapshot, and reports its damage then.
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(own),
+        unpacked => Ok(unpacked?.unwrap_or(own)),
+    }
 }
 
 /// Shows the messages of the wanted spans, each queue in order, and an error for each part that cannot be read.

@@ -30,7 +30,7 @@ use ledgermq_state::{
 
 use super::batches::{self, OpenBatches, Seen};
 use super::kept;
-use super::replay::Replay;
+use super::replay::{Replay, restore_base};
 use super::{OfflineError, SourceLog};
 
 #[derive(Debug, Default)]
@@ -126,26 +126,32 @@ pub fn export(
     };
     let mut reader = Reader::new(log)?;
     let mut output = Output { filter, outcomes, summary, seen: Seen::default(), write: &mut write };
-    let store = kept::open(log)?;
+    let kept::Kept { store, .. } = &kept::open(log)?;
     let (files, state) = (store.current(), Arc::clone(&reader.replay.state));
     output.summary.problems.extend(store.damage().map(|damage| damage.to_string()));
     // Kept messages count as part of the entry after which the log begins.
     let base = EntryId { index: log.begins_after().unwrap_or_default(), ..EntryId::default() };
     if log.begins_after().is_some() && reader.restored == log.begins_after() {
-        let end_of = |topic, queue| state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.stable_end);
-        let is_older = |topic, queue, span: &Span| span.first < end_of(topic, queue);
+        // The state has forgotten which of the expired messages were aborted.
+        let retained =
+            |topic, queue| state.queue_bounds(topic, queue).map_or(0..0, |of| of.start..of.stable_end);
+        let is_older = |topic, queue, span: &Span| {
+            let retained = retained(topic, queue);
+            span.first < retained.end && retained.start < span.end()
+        };
         kept::visit((&files, &state, log.group()), is_older, |found| match &found {
             Ok(Found { message, queue_offset: Some(offset), .. })
-                if offset.get() >= end_of(message.topic, message.queue) =>
+                if !retained(message.topic, message.queue).contains(&offset.get()) =>
             {
                 Ok(())
             }
             _ => output.put(&mut reader, (base, true), None, found),
         })?;
         for (topic, queue, end) in files.queues() {
-            output.seen.insert(topic, queue, 0..end.min(end_of(topic, queue)));
+            output.seen.insert(topic, queue, 0..end.min(retained(topic, queue).end));
         }
-        output.summary.problems.extend(state.check_kept(&files).err());
+        let (snapshot, replay) = restore_base(log, base.index)?;
+        output.summary.problems.extend(replay.find_lacking_kept(log, &snapshot, Arc::clone(&files))?);
     }
     let (mut begins_at, mut carried) = (None, BTreeSet::new());
     for step in log.walk() {

@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{FeatureLevel, GroupId, LogIndex, PhysicalOffset};
-use ledgermq_raft_store::offline::{StoppedLog, StoredSnapshot, Survey};
+use ledgermq_raft_store::offline::{Step, StoppedLog, StoredSnapshot, Survey};
 use ledgermq_raft_store::store::{EntryKind, StoredEntry};
 use ledgermq_raft_store::{AppliedEntry, SnapshotReader, StateMachine as _};
 use ledgermq_state::{
-    Answer, BrokerState, CHECKPOINT_BYTES, CheckpointMode, Command, KeptStore, NobodyWaits, Roster,
+    Answer, BrokerState, CHECKPOINT_BYTES, CheckpointMode, Command, KeptFiles, NobodyWaits, Roster,
     StateConfig,
 };
 use tempfile::TempDir;
 
 use super::OfflineError;
+use super::kept::Kept;
 
 pub(super) struct Replay {
     pub(super) state: Arc<BrokerState>,
@@ -55,6 +56,35 @@ impl Replay {
         }
         Ok(answers.pop().map(|answer| answer.into_value()))
     }
+
+    /// Names messages that are neither in the log nor in `files`. The state must be that of `base`. The seals that
+    /// released the log before it usually follow it, so the log is replayed as far as it is readable.
+    pub(super) fn find_lacking_kept(
+        mut self,
+        log: &StoppedLog,
+        base: &StoredSnapshot,
+        files: Arc<KeptFiles>,
+    ) -> Result<Option<String>, OfflineError> {
+        if let Err(lacking) = self.state.check_kept(&files) {
+            return Ok(Some(lacking));
+        }
+        self.state.attach_kept_files(files);
+        let (begin, log_start) = (base.id().index, base.next_physical_offset());
+        for step in log.walk() {
+            // No later seal holds anything before the log.
+            if self.state.retained_from() >= log_start {
+                break;
+            }
+            match step? {
+                Step::Entry(entry, _) if entry.kind == EntryKind::Normal && entry.id.index > begin => {
+                    self.apply(&entry)?;
+                }
+                Step::Damage(damage) if damage.last_lost.is_none_or(|lost| lost > begin) => break,
+                _ => {}
+            }
+        }
+        Ok(self.state.check_pending_seals(log_start).err())
+    }
 }
 
 /// The body with the contents of the files that it names. Restoring the stored body would hard-link those
@@ -77,7 +107,7 @@ pub(super) struct Contents {
     pub(super) feature_level: FeatureLevel,
     /// Set if the state refers to messages before `base`, as on a replica that was still catching up.
     pub(super) incomplete: Option<String>,
-    pub(super) kept: KeptStore,
+    pub(super) kept: Kept,
 }
 
 impl Contents {
@@ -88,9 +118,10 @@ impl Contents {
         let (kept, mut lacking) = (super::kept::open(log)?, None);
         if let Some(begin) = log.begins_after() {
             let (snapshot, replay) = restore_base(log, begin)?;
-            lacking = replay.state.check_kept(&kept.current()).err();
-            (base, last_at, roster) = (Some(snapshot), replay.state.now(), replay.state.roster());
+            (last_at, roster) = (replay.state.now(), replay.state.roster());
             (released, feature_level) = (replay.state.retained_from(), replay.state.feature_level());
+            lacking = replay.find_lacking_kept(log, &snapshot, kept.store.current())?;
+            base = Some(snapshot);
         }
         let survey = log.survey(|entry| {
             if entry.kind != EntryKind::Normal {
@@ -120,17 +151,18 @@ impl Contents {
     /// Fails unless the kept files are whole, and fit a log that ends at `last`. Files that are ahead of it may have
     /// offsets that the new group would assign again.
     pub(super) fn check_kept(&self, last: LogIndex) -> Result<(), OfflineError> {
-        let files = self.kept.current();
-        let why = match self.kept.damage().or_else(|| files.files().find_map(|file| file.verify().err())) {
-            Some(damage) => damage.to_string(),
-            None if files.last_entry() > last => {
-                format!(
-                    "the kept files reflect entry {}, and the readable log ends at entry {last}",
-                    files.last_entry()
-                )
-            }
-            None => return Ok(()),
-        };
+        let files = self.kept.store.current();
+        let why =
+            match self.kept.store.damage().or_else(|| files.files().find_map(|file| file.verify().err())) {
+                Some(damage) => damage.to_string(),
+                None if files.last_entry() > last => {
+                    format!(
+                        "the kept files reflect entry {}, and the readable log ends at entry {last}",
+                        files.last_entry()
+                    )
+                }
+                None => return Ok(()),
+            };
         Err(OfflineError::Rejected(format!(
             "{why}. Use another replica, or save the messages with `ledgermq export --to FILE`"
         )))
@@ -138,7 +170,10 @@ impl Contents {
 }
 
 /// A later snapshot cannot replace it: the state may refer to messages that are stored before that one.
-fn restore_base(log: &StoppedLog, begin: LogIndex) -> Result<(StoredSnapshot, Replay), OfflineError> {
+pub(super) fn restore_base(
+    log: &StoppedLog,
+    begin: LogIndex,
+) -> Result<(StoredSnapshot, Replay), OfflineError> {
     let snapshot = log.snapshots()?.into_iter().find(|snapshot| snapshot.id().index == begin);
     let restored = snapshot
         .ok_or_else(|| io::Error::other("it is missing, or its header is damaged"))

@@ -12,8 +12,8 @@ use ledgermq_edge::context::CallContext;
 use ledgermq_proto::admin::{CreateTopicRequest, DeleteTopicRequest};
 use ledgermq_proto::rocketmq::{Code, Message, MessageType};
 use ledgermq_records::{BatchBuilder, Codec};
-use ledgermq_state::command::Relocated;
-use ledgermq_state::{Answer, Command, RelocateQueue, Seal, SealQueues, TopicId};
+use ledgermq_state::command::{ExpiryCause, Relocated};
+use ledgermq_state::{Answer, Command, ExpireMessages, RelocateQueue, Seal, SealQueues, TopicId};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -173,6 +173,34 @@ fn backups_exports_and_recovery_have_the_kept_messages_or_report_their_damage() 
 }
 
 #[test]
+fn offline_commands_find_the_kept_files_of_a_restored_log_and_report_missing_ones() {
+    let (runtime, mut cluster) = (Runtime::new().expect("a runtime"), Cluster::start_with(1, settings));
+    let (node, backups) = (&mut cluster.nodes[0], tempfile::tempdir().expect("a directory"));
+    let (topic, bodies) = send_reminders(node, &runtime);
+    // The seal follows the base snapshot, which therefore does not know of it.
+    fill_with_garbage(&cluster, &runtime);
+    let node = &mut cluster.nodes[0];
+    let seals = vec![((topic, QueueId(0)), Seal { end: 5, ..Seal::default() })];
+    propose(node, &runtime, Command::SealQueues(SealQueues { seals }));
+    await_deletion(node);
+    let [online, stopped] = ["online", "stopped"].map(|name| backups.path().join(name));
+    runtime.block_on(back_up(node, &["g"], &online, |_| {})).expect("a backup");
+    node.shut_down();
+
+    std::fs::remove_dir_all(log_of(node).join("kept")).expect("an incomplete copy");
+    let exported = export(node, "later").1.concat();
+    let written = offline::backup::write(&Source::of_node(&node.config, &[]).expect("a log"), &stopped);
+    let recovery = runtime.block_on(Recovery::plan(&node.config, &[])).err().expect("messages are lost");
+    let problems = [exported, written.expect("the rest").problems.concat(), recovery.to_string()];
+    assert!(problems.iter().all(|problem| problem.contains("lack offsets 0..5")), "{problems:?}");
+
+    std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
+    runtime.block_on(restore::restore(&node.config, &online, None, false)).expect("restored");
+    assert_eq!(export(node, "later"), (bodies, Vec::new()));
+    assert!(runtime.block_on(Recovery::plan(&node.config, &[])).is_ok());
+}
+
+#[test]
 fn dead_letters_of_kept_messages_outlast_their_topic() {
     let (runtime, cluster) = (Runtime::new().expect("a runtime"), Cluster::start_with(1, settings));
     let node = &cluster.nodes[0];
@@ -274,6 +302,29 @@ fn an_export_has_a_message_once_whether_or_not_its_earlier_copies_still_exist() 
     delete_first_segment(&cluster, &runtime);
     cluster.nodes[0].shut_down();
     assert_eq!(export(&cluster.nodes[0], "later"), (bodies, Vec::new()));
+}
+
+/// The state no longer knows whether they were aborted.
+#[test]
+fn an_export_omits_the_expired_messages_of_a_kept_file() {
+    let (runtime, mut cluster) = (Runtime::new().expect("a runtime"), Cluster::start_with(1, settings));
+    let node = &cluster.nodes[0];
+    let (topic, bodies) = send_reminders(node, &runtime);
+    let seals = vec![((topic, QueueId(0)), Seal { end: 5, ..Seal::default() })];
+    propose(node, &runtime, Command::SealQueues(SealQueues { seals }));
+    eventually("a kept file", || kept_files(node).pop());
+    let state = node.hosted().state().clone();
+    let first = ExpireMessages {
+        topic,
+        stored_before: state.now(),
+        cause: ExpiryCause::Size,
+        retention: state.topic_retention(topic, 0),
+        queues: vec![(QueueId(0), 1)],
+    };
+    propose(node, &runtime, Command::ExpireMessages(first));
+    delete_first_segment(&cluster, &runtime);
+    cluster.nodes[0].shut_down();
+    assert_eq!(export(&cluster.nodes[0], "later"), (bodies[1..].to_vec(), Vec::new()));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::answer::Answer;
 use crate::command::{Seal, SealQueues};
 use crate::defects::{self, Defect};
 use crate::encoded::encoded_fields;
-use crate::kept::{KeptFiles, QueueRef};
+use crate::kept::{KeptFiles, Manifest, QueueRef};
 use crate::names::TopicId;
 use crate::records::{RecordKey, in_map};
 
@@ -132,7 +132,19 @@ impl Applied {
     }
 
     /// Fails if the files are older than the state, as when their directory was deleted.
-    pub(crate) fn check_kept(&self, kept: &crate::kept::Manifest) -> Result<(), String> {
+    pub(crate) fn check_kept(&self, kept: &Manifest) -> Result<(), String> {
+        self.check_kept_below(kept, |queue| self.relies_on_kept_below(queue))
+    }
+
+    /// Fails if a seal is still pending although a log that starts at `log_start` has lost the segments which it holds.
+    pub(crate) fn check_pending_seals(&self, log_start: PhysicalOffset) -> Result<(), String> {
+        self.check_kept_below(&self.kept.manifest, |queue| {
+            let holds = self.keeping.pending_seals.get(&queue).into_iter().flat_map(|of| &of.holds);
+            holds.filter(|(_, held)| *held < log_start).map(|&(end, _)| end).max().unwrap_or(0)
+        })
+    }
+
+    fn check_kept_below(&self, kept: &Manifest, needed: impl Fn(QueueRef) -> u64) -> Result<(), String> {
         // Newer files lack what later entries have deleted.
         if self.scalars.applied.is_none_or(|applied| applied.index.get() < kept.applied) {
             return Ok(());
@@ -140,10 +152,10 @@ impl Applied {
         self.keeping.seals.keys().try_for_each(|&key @ (topic, queue)| {
             let end = kept.queues.get(&key).map_or(0, |kept| kept.end);
             let missing =
-                end.max(self.range(topic, queue).unwrap_or_default().min)..self.relies_on_kept_below(key);
+                end.max(self.range(topic, queue).unwrap_or_default().min)..needed(key);
             match self.topics.get(&topic).filter(|_| !missing.is_empty()) {
                 Some(of) => Err(format!(
-                    "the kept files lack offsets {missing:?} of queue {queue} of topic {:?}",
+                    "the kept files lack offsets {missing:?} of queue {queue} of topic {:?}; they belong in log/kept",
                     of.name
                 )),
                 None => Ok(()),

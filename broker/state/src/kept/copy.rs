@@ -39,6 +39,18 @@ impl KeptStore {
         let rest = files.flat_map(|file| pieces(file.bytes).map(move |pages| (Arc::clone(&file), pages)));
         Ok(Some((Box::new(Pages { ready: Cursor::new(head), rest }), bytes)))
     }
+
+    /// Whether the snapshot at `index` arrived with kept files that the next start would unpack.
+    pub fn lacks_copy(&self, mut snapshot: SnapshotReader, index: LogIndex) -> io::Result<bool> {
+        Ok(self.current().manifest.installed < index.get() && read_array(&mut snapshot)? == MAGIC)
+    }
+
+    /// Replaces the files with those that precede the snapshot at `index`.
+    pub fn unpack_copy(&self, snapshot: SnapshotReader, index: LogIndex) -> io::Result<()> {
+        let mut writer = self.writer();
+        let (manifest, _) = receive(snapshot, index, Some(&mut writer))?;
+        manifest.map_or(Ok(()), |manifest| writer.install(manifest))
+    }
 }
 
 struct Pages<I> {
