@@ -47,6 +47,7 @@ pub const KINDS: &[(&str, Expected)] = &[
     ("lock", Exempt),
     ("spare", Exempt),
     ("groups/N/log/lock", Exempt),
+    ("groups/N/log/patched-N-N", Exempt),
     ("groups/N/log/scrub", Exempt),
     ("groups/N/log/segment.tmp", Exempt),
     ("groups/N/log/snapshots/damaged-N", Exempt),
