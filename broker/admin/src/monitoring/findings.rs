@@ -48,7 +48,7 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::NodeUnreachable => (
             format!("Node {node} does not respond."),
-            "Start it, or check the network and TLS settings of its peer port. If it is lost, see \
+            "Start it, or check its peer address, the network and the TLS settings. If it is lost, see \
              `ledgermq admin cluster replace-node --help`."
                 .to_owned(),
         ),

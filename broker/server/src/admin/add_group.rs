@@ -79,12 +79,10 @@ async fn check_nodes(node: &Arc<Node>, group: &HostedGroup, members: &[u64]) -> 
     let statuses = status::answers_of(node, map.nodes.iter()).await;
     let has_nameservers = statuses.values().flatten().any(|status| !status.nameservers.is_empty());
     for (id, status) in statuses {
-        let status = status.ok_or_else(|| format!("node {id} does not respond; start or remove it"))?;
+        let status = status
+            .ok_or_else(|| format!("node {id} does not respond at its peer address; start or remove it"))?;
         if status.cluster != node.cluster() {
-            return Err(format!(
-                "node {id} runs an older release, or does not belong to cluster {}",
-                node.cluster()
-            ));
+            return Err(format!("node {id} runs an older release; upgrade it"));
         }
         let is_member = members.contains(&id);
         if is_member && has_nameservers && status.nameservers.is_empty() {

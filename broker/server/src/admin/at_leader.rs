@@ -156,7 +156,7 @@ impl<A: AtLeader> Errand for Command<'_, A> {
 
     async fn there(&self, leader: &MemberView) -> Result<Self::Answer, Failed> {
         let address = leader.peer_address.clone();
-        let Some(leader) = admin_of(self.node, &address).await else {
+        let Some(leader) = admin_of(self.node, leader.node.get(), &address).await else {
             return Err(Failed::Link(LinkError::Connect {
                 address,
                 reason: "the node is unreachable".to_owned(),

@@ -54,7 +54,7 @@ async fn relay(node: &Node, request: DrainNodeRequest, action: DrainAction) -> R
         return Err(Error::failed_precondition(text));
     }
     let unreachable = || Error::failed_precondition(format!("node {id} does not respond at {}", entry.peer));
-    let mut admin = admin_of(node, &entry.peer).await.ok_or_else(unreachable)?;
+    let mut admin = admin_of(node, id, &entry.peer).await.ok_or_else(unreachable)?;
     let request = DrainNodeRequest { only_by_this_node: true, ..request };
     let response = match action {
         DrainAction::Set => admin.drain_node(request).await,

@@ -108,7 +108,7 @@ async fn ask_peers<T, F: Future<Output = Result<T, Status>>>(
     let mut replies = Vec::new();
     for entry in map.nodes.iter().filter(|entry| entry.id != node.id().get()) {
         replies.push(async move {
-            let asked = async { Some(ask(admin_of(node, &entry.peer).await?).await) };
+            let asked = async { Some(ask(admin_of(node, entry.id, &entry.peer).await?).await) };
             let reply = match timeout(PEER_TIMEOUT, asked).await {
                 Ok(Some(Ok(response))) => PeerReply::Responded(response),
                 Ok(Some(Err(status))) if status.code() == Code::Unimplemented => PeerReply::OlderRelease,

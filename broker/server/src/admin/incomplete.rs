@@ -124,8 +124,8 @@ async fn leave(node: &Arc<Node>, hosted: &HostedGroup) -> Result<(), String> {
     let rank = map.nodes_of(hosted.id()).take_while(|member| member.id != node.id().get()).count();
     sleep(Duration::from_millis(500) * u32::try_from(rank).unwrap_or(0)).await;
     let entry = hosted.group().status().leader.and_then(|leader| map.node(leader.get()));
-    let peer = &entry.ok_or("no leader is known")?.peer;
-    let mut leader = admin_of(node, peer).await.ok_or("the leader is unreachable")?;
+    let entry = entry.ok_or("no leader is known")?;
+    let mut leader = admin_of(node, entry.id, &entry.peer).await.ok_or("the leader is unreachable")?;
     let text = |status: tonic::Status| status.message().to_owned();
     // The leader opens the stream of a full backup only if the copy is complete.
     let probe = ReadBackupRequest { group: group.clone(), after: None, only_by_this_node: true };

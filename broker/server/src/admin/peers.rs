@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use ledgermq_edge::forward::channel::open_channel;
+use ledgermq_grpc::admin::node_status_request;
+use ledgermq_proto::admin::NodeStatusResponse;
 use ledgermq_proto::admin::admin_client::AdminClient;
 use tonic::transport::Channel;
 
@@ -11,9 +13,21 @@ use crate::process::Node;
 /// A node that takes longer counts as unreachable, where all are asked.
 pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `None` if nobody is there. `peer` is its address for other nodes.
-pub async fn admin_of(node: &Node, peer: &str) -> Option<AdminClient<Channel>> {
+/// Connects to whichever node listens at the address `peer`.
+pub async fn admin_at(node: &Node, peer: &str) -> Option<AdminClient<Channel>> {
     open_channel(node.peer_tls().clone(), peer).await.ok().map(AdminClient::new)
+}
+
+/// Connects to the node `id` of this cluster. `None` if nobody responds at `peer`, or another node does.
+pub async fn admin_of(node: &Node, id: u64, peer: &str) -> Option<AdminClient<Channel>> {
+    let mut admin = admin_at(node, peer).await?;
+    let status = admin.node_status(node_status_request()).await.ok()?;
+    is_from(node, id, status.get_ref()).then_some(admin)
+}
+
+/// Whether `status` is that of the node `id` of this cluster. Older releases do not name their cluster.
+pub fn is_from(node: &Node, id: u64, status: &NodeStatusResponse) -> bool {
+    status.node == id && (status.cluster.is_empty() || status.cluster == node.cluster())
 }
 
 /// The peer addresses of all other nodes.

@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::LocalNode;
-use super::peers::{NODE_ANSWER_TIMEOUT, admin_of, others};
+use super::peers::{NODE_ANSWER_TIMEOUT, admin_at, others};
 use crate::process::Node;
 
 /// The header fields by which the requests about a consumer name its group.
@@ -118,5 +118,5 @@ async fn ask<A, F: Future<Output = Option<A>>>(
     peer: &str,
     question: &impl Fn(AdminClient<Channel>) -> F,
 ) -> Option<A> {
-    question(timeout(NODE_ANSWER_TIMEOUT, admin_of(node, peer)).await.ok()??).await
+    question(timeout(NODE_ANSWER_TIMEOUT, admin_at(node, peer)).await.ok()??).await
 }

@@ -14,7 +14,7 @@ use ledgermq_proto::admin::{
 };
 use ledgermq_state::StateDigest;
 
-use super::peers::{NODE_ANSWER_TIMEOUT, admin_of};
+use super::peers::{NODE_ANSWER_TIMEOUT, admin_at, is_from};
 use crate::config::NodeEntry;
 use crate::execution::HostedGroup;
 use crate::process::Node;
@@ -162,7 +162,7 @@ pub async fn answers_of(
     let answers = join_all(entries.map(|entry| async {
         let answer =
             if entry.id == node.id().get() { Some(self::node(node)) } else { ask(node, &entry.peer).await };
-        (entry.id, answer)
+        (entry.id, answer.filter(|status| is_from(node, entry.id, status)))
     }));
     answers.await.into_iter().collect()
 }
@@ -170,7 +170,7 @@ pub async fn answers_of(
 /// `None` if nobody answers there in time.
 pub async fn ask(node: &Node, peer: &str) -> Option<NodeStatusResponse> {
     let request = ledgermq_grpc::admin::node_status_request();
-    let asked = async { admin_of(node, peer).await?.node_status(request).await.ok() };
+    let asked = async { admin_at(node, peer).await?.node_status(request).await.ok() };
     Some(tokio::time::timeout(NODE_ANSWER_TIMEOUT, asked).await.ok()??.into_inner())
 }
 

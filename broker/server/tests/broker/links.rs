@@ -98,6 +98,21 @@ fn forwarding_leaves_a_connection_to_another_node_or_cluster() {
 }
 
 #[test]
+fn a_node_whose_peer_address_leads_to_another_node_or_cluster_is_reported_as_unreachable() {
+    let (cluster, proxies) = start();
+    let stranger = Cluster::start_with(3, |config| config.cluster.name = "other".to_owned());
+    let (leader, follower) = (&cluster.nodes[cluster.leader()], cluster.follower());
+    for wrong in [leader, &stranger.nodes[follower]] {
+        proxies[follower].lock().target = wrong.config.listen.peer.clone();
+        let status = admin(leader, "GET", "/v1/cluster", &Value::Null);
+        assert_ne!(status["nodes"][follower]["reachable"], true, "{status}");
+        let report = admin(leader, "GET", "/v1/health", &Value::Null).to_string();
+        assert!(report.contains(&format!("Node {} does not respond", follower + 1)), "{report}");
+        assert!(report.contains("redundancy_lost"), "{report}");
+    }
+}
+
+#[test]
 fn a_forwarded_send_may_take_longer_than_a_ping() {
     let (cluster, proxies) = start();
     proxies[cluster.leader()].lock().delay_per_byte = Duration::from_micros(20);
