@@ -21,6 +21,14 @@ fn delay_memory_purging() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
+/// Returns the allocator's free memory to the kernel without that delay.
+fn release_free_memory() {
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
+
 /// Restricts a statically linked glibc to its built-in sources of host names, `/etc/hosts` and DNS.
 ///
 /// For any other source in `/etc/nsswitch.conf`, such as `resolve` or `myhostname`, it would load that module and
@@ -40,6 +48,7 @@ fn use_built_in_resolvers() {
 
 fn main() -> ExitCode {
     delay_memory_purging();
+    ledgermq_broker::memory::release_with(release_free_memory);
     use_built_in_resolvers();
     ledgermq::run(std::env::args_os())
 }

@@ -7,6 +7,7 @@ mod admin;
 pub mod defects;
 pub mod execution;
 mod http;
+pub mod memory;
 pub mod metrics;
 pub mod offline;
 pub mod process;

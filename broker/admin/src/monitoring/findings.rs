@@ -78,7 +78,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::ReplicaIncomplete => (
             format!("The replica of {group} on node {node} cannot serve a backup or a new replica: {detail}."),
-            format!("While the other replicas are healthy, run `ledgermq admin cluster rejoin {group} {node}`."),
+            format!(
+                "While the other replicas are healthy, run `ledgermq admin cluster rejoin {group} {node}`. If there \
+                 are none, put a sound copy of the file back and restart the node, or restore a backup."
+            ),
         ),
         Problem::NodeDraining => (
             format!("Node {node} is draining, so RocketMQ 4 clients avoid it."),

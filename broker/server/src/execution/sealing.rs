@@ -5,7 +5,7 @@
 //! | leadership changes | none: every replica does the same work |
 //! | a record cannot be read | its queue is not compacted, with an error in the log at every check. A record of the log keeps its segment |
 //! | the disk is full | files may take half of `storage.disk_free_min_bytes`; beyond that the work is tried again |
-//! | a kept file is damaged | the replica counts as incomplete, and is replaced if the group can spare it |
+//! | a kept file is damaged or missing | the replica counts as incomplete, and is replaced if the group can spare it |
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,6 +30,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const WAIT: Duration = Duration::from_millis(10);
 /// The table of a pass then takes about 100 MiB.
 const KEYS_PER_PASS_MAX: usize = 6_000_000;
+/// Freed buffers are released after so many bytes read. The allocator would keep several times the memory in use.
+const RELEASE_EVERY_BYTES: usize = 32 << 20;
 
 /// The group is held for one step at a time, so that it can be closed.
 pub(super) async fn keep_sealing(group: Weak<HostedGroup>, every: Duration) {
@@ -102,13 +104,17 @@ async fn round(group: &Weak<HostedGroup>) -> Result<bool, NotExecuted> {
         file_bytes: entry.kept_file_bytes,
         free_min_bytes: retention.disk_free_min_bytes / 2,
     };
-    let mut sealer = match hosted.beside.run(move || Sealer::plan(&state, now, limits)).await? {
+    let plan = move || {
+        state.kept_store().map_or(Ok(()), |store| store.verify_presence())?;
+        Sealer::plan(&state, now, limits)
+    };
+    let mut sealer = match hosted.beside.run(plan).await? {
         Ok(Some(sealer)) => sealer,
         Ok(None) => return Ok(false),
         Err(error) => return failed(error),
     };
     drop(hosted);
-    let (mut is_whole, mut pause) = (true, Duration::ZERO);
+    let (mut is_whole, mut pause, mut unreleased_bytes) = (true, Duration::ZERO, 0);
     loop {
         let hosted = running(group)?;
         let (state, log, now) = (Arc::clone(&hosted.state), Arc::clone(&hosted.records), hosted.now());
@@ -123,6 +129,11 @@ async fn round(group: &Weak<HostedGroup>) -> Result<bool, NotExecuted> {
             Ok(SealStep::Continue { read_bytes }) => {
                 pause +=
                     Duration::from_nanos(PAUSE_NANOS_PER_STEP + read_bytes as u64 * PAUSE_NANOS_PER_BYTE);
+                unreleased_bytes += read_bytes;
+                if unreleased_bytes >= RELEASE_EVERY_BYTES {
+                    unreleased_bytes = 0;
+                    hosted.beside.run(crate::memory::release).await?;
+                }
             }
             Ok(SealStep::Wait) => pause += WAIT,
             Ok(SealStep::Done) => return Ok(is_whole),

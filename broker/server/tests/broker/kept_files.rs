@@ -135,6 +135,24 @@ fn a_replica_with_a_damaged_kept_file_gets_a_sound_one_from_its_group() {
 }
 
 #[test]
+fn a_follower_whose_kept_files_are_deleted_is_repaired_without_a_read_or_a_scrub() {
+    let cluster = Cluster::start_with(3, |config| {
+        settings(config);
+        config.storage.scrub_interval_s = 0;
+    });
+    compact_a_table(&cluster.nodes[0], &Runtime::new().expect("a runtime"));
+    let node = &cluster.nodes[cluster.follower()];
+    eventually("the follower to compact", || {
+        (node.hosted().state().pending_seals() == 0 && !kept_files(node).is_empty()).then_some(())
+    });
+    std::fs::rename(log_of(node).join("kept"), log_of(node).with_extension("moved")).expect("moved");
+
+    eventually("the log to be set aside", || log_of(node).with_extension("damaged").is_dir().then_some(()));
+    node.wait_ready();
+    eventually("the kept files", || kept_files(node).first().filter(|path| path.exists()).map(drop));
+}
+
+#[test]
 fn backups_exports_and_recovery_have_the_kept_messages_or_report_their_damage() {
     let (runtime, mut cluster) = (Runtime::new().expect("a runtime"), Cluster::start_with(1, settings));
     compact_a_table(&cluster.nodes[0], &runtime);

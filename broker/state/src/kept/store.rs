@@ -147,6 +147,27 @@ impl KeptStore {
         }
     }
 
+    /// Notices files that were deleted while they are open, which no read would.
+    pub fn verify_presence(&self) -> io::Result<()> {
+        let mut status = self.status.lock();
+        if *status == Status::Nothing || self.damage().is_some() {
+            return Ok(());
+        }
+        let (current, names) = (self.current(), unless_missing(self.disk.list(&self.directory()))?);
+        let paths = BTreeSet::from_iter(names.iter().flatten().map(|name| self.path(name)));
+        for file in current.files().filter(|file| !paths.contains(&file.path)) {
+            self.failures.note(&file.path, "the file is missing");
+        }
+        // Without a manifest, the next start can rebuild the missing files from a whole log.
+        if !paths.contains(&self.path(MANIFEST)) && self.damage().is_none() {
+            if names.is_none() {
+                self.disk.create_directory(&self.directory())?;
+            }
+            *status = Status::ManifestInDoubt;
+        }
+        Ok(())
+    }
+
     /// Deletes the files that nothing needs. It does not touch the disk if there can be none.
     pub fn clean_up(&self, now: UnixMillis) -> io::Result<()> {
         let (mut writer, mut open) = (self.writer(), self.open.lock());

@@ -319,6 +319,21 @@ fn a_manifest_outlasts_one_flipped_bit_and_without_it_no_file_is_deleted() {
 }
 
 #[test]
+fn a_running_replica_writes_a_deleted_manifest_again_and_reports_a_deleted_file() {
+    let (bed, disk) = before_a_pass();
+    let (store, path) = (bed.replica.kept(), Path::new("/log/kept/manifest"));
+    let manifest = disk.contents(path);
+    disk.delete(path);
+    store.verify_presence().and_then(|()| store.clean_up(bed.replica.now)).expect("repaired");
+    assert_eq!((disk.contents(path), store.damage()), (manifest, None));
+
+    let id = store.current().files().next().expect("a file").id;
+    disk.delete(&path.with_file_name(format!("{id:016x}.kept")));
+    store.verify_presence().expect("listed");
+    assert!(store.damage().is_some());
+}
+
+#[test]
 fn disk_use_follows_the_live_keys_and_one_update_does_not_rewrite_the_table() {
     let (mut bed, disk) = Bed::sealed(None);
     rows(0..5_000, 0).chunks(100).for_each(|rows| bed.append(rows));
