@@ -246,7 +246,17 @@ impl PeerClient {
     ) -> Result<VoteResponse<Consensus>, Error> {
         let (own, last) =
             (NodeId(request.vote.leader_id.voted_for), request.last_log_id.as_ref().map(entry_id));
-        self.history.wait_until_taking_part().await;
+        // openraft never cancels this call, and a replica cannot be closed while its clients exist.
+        let mut fault = self.store.fault();
+        let takes_part = tokio::select! {
+            biased;
+            () = self.history.wait_until_taking_part() => true,
+            _ = fault.wait_for(Option::is_some) => false,
+            () = tokio::time::sleep(option.soft_ttl()) => false,
+        };
+        if !takes_part {
+            return Err(NetworkError::from_string("this replica does not take part in elections").into());
+        }
         self.history.check_vote(own, last).map_err(unreachable)?;
         let message = wire::vote_request_to_wire(&request, self.to, is_pre_vote);
         let response = within(option.soft_ttl(), self.links.control.vote(message)).await?;
