@@ -21,10 +21,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
 use ledgermq_common::NodeId;
-use openraft::errors::{ClientWriteError, Fatal};
-use openraft::raft::{WriteOption, WriteResult};
+use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
+use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -94,8 +94,14 @@ pub(super) async fn hand_over(proposals: Arc<Proposals>, raft: Raft, contact: Ar
             }
             continue;
         }
-        match raft.client_write_many(commands, WriteOption::default()).await {
-            Ok(outcomes) => {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        let writes = raft.write_many(commands.into_iter().map(|command| {
+            let (responder, outcome) = ProgressResponder::complete_only();
+            outcomes.push(outcome);
+            (command, Some(responder))
+        }));
+        match writes.await {
+            Ok(()) => {
                 tokio::spawn(answer(outcomes, proposers, node));
             }
             Err(_) => {
@@ -107,23 +113,21 @@ pub(super) async fn hand_over(proposals: Arc<Proposals>, raft: Raft, contact: Ar
     }
 }
 
-async fn answer(
-    outcomes: impl Stream<Item = Result<WriteResult<Consensus>, Fatal<Consensus>>> + Unpin,
+async fn answer<E>(
+    outcomes: Vec<impl Future<Output = Result<ClientWriteResult<Consensus>, E>>>,
     proposers: Vec<oneshot::Sender<Outcome>>,
     node: NodeId,
 ) {
-    // It ends at the first answer that will never come, and the others are asked for all the same.
-    let mut outcomes = outcomes.fuse();
-    for proposer in proposers {
-        let outcome = match outcomes.next().await {
-            Some(Ok(Ok(written))) => Ok(written.response),
-            Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
+    for (outcome, proposer) in outcomes.into_iter().zip(proposers) {
+        let outcome = match outcome.await {
+            Ok(Ok(written)) => Ok(written.data),
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 // openraft may name this replica while its lease is in doubt; that helps nobody.
                 let leader = forward.leader_id.map(NodeId).filter(|leader| *leader != node);
                 Err(ProposeError::NotLeader { leader })
             }
             // Appended here, and then a new leader came, or this replica stopped.
-            Some(Ok(Err(_)) | Err(_)) | None => Err(ProposeError::OutcomeUnknown),
+            Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
         };
         // The proposer may have given up; the entry is applied all the same.
         let _ = proposer.send(outcome);
@@ -136,11 +140,10 @@ mod tests {
 
     #[tokio::test]
     async fn all_that_went_together_hear_when_the_core_stops() {
-        // Like openraft's: it ends behind the first answer that is lost, and may not be asked again.
-        let outcomes =
-            futures_util::stream::unfold(Some(()), async |left| left.map(|()| (Err(Fatal::Stopped), None)));
+        // The core drops their responders.
+        let outcomes = (0..3).map(|_| ProgressResponder::<Consensus, _>::complete_only().1).collect();
         let (proposers, answers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-        answer(Box::pin(outcomes), proposers, NodeId(1)).await;
+        answer(outcomes, proposers, NodeId(1)).await;
         for answered in answers {
             assert!(matches!(answered.await, Ok(Err(ProposeError::OutcomeUnknown))));
         }
