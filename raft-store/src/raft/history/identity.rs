@@ -135,7 +135,10 @@ impl OwnIdentity {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::io::RealDisk;
 
     #[test]
     fn a_damaged_file_is_never_read_as_another_identity() {
@@ -143,12 +146,19 @@ mod tests {
             GroupIdentity { id: u64::MAX, epoch: 0, origin: 2, recoveries: 3, restored_ms: 4, created_ms: 5 };
         let file = IdentityFile { identity, founding_members: vec![NodeId(1), NodeId(7)] };
         let line = file.line();
-        assert_eq!(IdentityFile::parse(&line), Some(file));
         for at in 0..line.len() {
-            let mut damaged = line.clone().into_bytes();
-            damaged[at] ^= 1;
-            assert_eq!(IdentityFile::parse(&String::from_utf8_lossy(&damaged)), None, "byte {at}");
             assert_eq!(IdentityFile::parse(&line[..at]), None, "{at} bytes");
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let markers = Markers::in_directory(Arc::new(RealDisk), directory.path());
+        file.write(&markers).unwrap();
+        assert_eq!(IdentityFile::read(&markers).unwrap(), Some(file));
+        let intact = std::fs::read(markers.path(FILE_NAME)).unwrap();
+        for bit in 0..intact.len() * 8 {
+            let mut damaged = intact.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(markers.path(FILE_NAME), damaged).unwrap();
+            assert_eq!(IdentityFile::read(&markers).unwrap(), None, "bit {bit}");
         }
     }
 }

@@ -28,6 +28,10 @@ pub const BOOTSTRAP_PERMIT: &str = "may-bootstrap";
 const ROLLED_BACK: &str = "rolled-back";
 const BYTES_MAX: usize = 4096;
 
+fn header(name: &str) -> String {
+    format!("ledgermq-{name} 1")
+}
+
 /// Every method blocks on the disk, and every change is durable on return.
 #[derive(Debug, Clone)]
 pub(crate) struct Markers {
@@ -81,7 +85,7 @@ impl Markers {
         self.remove(ROLLED_BACK)
     }
 
-    /// Returns the second line.
+    /// Returns the second line, or an empty one if the first line is damaged.
     pub(super) fn read(&self, name: &str) -> io::Result<Option<String>> {
         let file = match self.disk.open(&self.directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -90,13 +94,16 @@ impl Markers {
         let mut text = vec![0; BYTES_MAX];
         let read = file.read_at(&mut text, 0).map_err(|error| unreadable(&self.path(name), &error))?;
         text.truncate(read);
-        Ok(Some(String::from_utf8_lossy(&text).lines().nth(1).unwrap_or_default().to_owned()))
+        let text = String::from_utf8_lossy(&text);
+        let mut lines = text.lines();
+        let line = lines.next().filter(|first| *first == header(name)).and(lines.next());
+        Ok(Some(line.unwrap_or_default().to_owned()))
     }
 
     pub(super) fn write(&self, name: &str, line: &str) -> io::Result<()> {
         let temporary = self.directory.join(format!("{name}.new"));
         let file = self.disk.create(&temporary)?;
-        file.write_at(format!("ledgermq-{name} 1\n{line}\n").as_bytes(), 0)?;
+        file.write_at(format!("{}\n{line}\n", header(name)).as_bytes(), 0)?;
         file.sync_data()?;
         self.disk.rename(&temporary, &self.directory.join(name))?;
         self.disk.sync_directory(&self.directory)
