@@ -32,6 +32,12 @@ pub const SNAPSHOTS_NAME_FILES: FeatureLevel = FeatureLevel::new(1);
 /// A repeated send has the content of the first one, not just its id (`broker/state/src/command/fingerprint.rs`).
 pub const REPEATS_HAVE_ONE_CONTENT: FeatureLevel = FeatureLevel::new(1);
 
+/// The retry of an event may have another time or trace context (`broker/state/src/command/fingerprint.rs`).
+pub const EVENT_IDENTITY: FeatureLevel = FeatureLevel::new(4);
+
+/// The state records when a topic became writable again (`broker/state/src/applied/reopening.rs`).
+pub const REOPENING_TIMES: FeatureLevel = FeatureLevel::new(4);
+
 /// Members, queue locks and modes of consumer groups.
 pub const GROUP_COORDINATOR: FeatureLevel = FeatureLevel::new(1);
 
