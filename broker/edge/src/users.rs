@@ -25,6 +25,7 @@
 //! | the home has no leader | the last copy stays in force |
 //! | a node has just started and has no copy | requests are held, as in an election |
 //! | a user loses the permission for a long poll in flight | the poll ends with UNAUTHORIZED |
+//! | a user is disabled or deleted, or gets another password | its connections and streams end |
 
 pub(crate) mod deny_rules;
 pub mod guard;

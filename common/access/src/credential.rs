@@ -3,6 +3,7 @@
 //! A signature and a password prove the same secret key, so every user can authenticate in both ways.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -49,6 +50,12 @@ pub struct Password {
 impl Password {
     pub fn new(user: &str, password: &[u8]) -> Self {
         Self { user: user.to_owned(), digest: digest_of(password) }
+    }
+}
+
+impl Hash for Password {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.user, self.digest.as_ref()).hash(state);
     }
 }
 

@@ -204,6 +204,16 @@ impl Users {
         self.known.values().any(|known| known.kind == UserKind::Super && known.is_enabled)
     }
 
+    pub fn enabled(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.known.values().filter(|known| known.is_enabled).map(|known| &known.name)
+    }
+
+    /// Also if it was encrypted again.
+    pub fn has_same_secret(&self, user: &str, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|users| Some(&users.known.get(user)?.verifier.as_ref()?.secret));
+        own == other
+    }
+
     pub fn is_enabled(&self, user: &str) -> bool {
         self.known.get(user).is_some_and(|known| known.is_enabled)
     }

@@ -9,6 +9,7 @@
 //! A rejection reveals neither which users exist nor which rule decided. Administrators get that from
 //! `ledgermq admin acl test`.
 
+mod revocation;
 mod scram;
 mod subjects;
 
@@ -68,6 +69,7 @@ struct Known {
     changed: u64,
     cluster: String,
     users: Users,
+    valid_from: revocation::ValidFrom,
 }
 
 impl Known {
@@ -115,7 +117,14 @@ impl Guard {
                 "the cluster has no super user, so it cannot be administered while access.mode is enforcing"
             );
         }
-        self.known.send_replace(Some(Arc::new(Known { changed, cluster: cluster.to_owned(), users })));
+        let before = self.known.borrow().clone();
+        let valid_from = before.map(|before| before.valid_from_after(changed, &users)).unwrap_or_default();
+        self.known.send_replace(Some(Arc::new(Known {
+            changed,
+            cluster: cluster.to_owned(),
+            users,
+            valid_from,
+        })));
     }
 
     /// A few users with an undecryptable secret are only a warning: after a key rotation that missed one, every
@@ -176,7 +185,10 @@ impl Guard {
         let check = |credential: &Credential<'_>| {
             let check = || known.users.authenticate(credential);
             match credential {
-                Credential::Password(_) => self.password_attempts.limit(from, credential.user(), check),
+                Credential::Password(password) => {
+                    let guess = self.password_attempts.guess((from, password, known.changed));
+                    self.password_attempts.limit(from, credential.user(), Some(guess), check)
+                }
                 Credential::Signature(_) | Credential::Token(_) => Some(check()),
             }
         };
@@ -226,6 +238,12 @@ impl Guard {
             return if self.lets_everybody_in() { Ok(()) } else { Err(unauthorized(NOBODY)) };
         };
         let (user, from) = (asker.user.as_ref(), context.peer.map(|peer| peer.ip()));
+        if known.is_outdated(asker) {
+            return self.refuse(
+                format!("the credential of user {} has changed; authenticate again", excerpt(user)),
+                from,
+            );
+        }
         let mut needs = needs.peekable();
         if needs.peek().is_none() && !known.users.is_enabled(user) {
             return self.refuse(format!("user {} is disabled or deleted", excerpt(user)), from);
@@ -274,7 +292,8 @@ impl Guard {
         let (Some(known), Some(asker)) = (known.as_ref(), &context.asker) else { return context.internal };
         let from = context.peer.map(|peer| peer.ip());
         let mut needs = intents.into_iter().flat_map(Intent::needs);
-        needs.all(|need| known.users.judge(&asker.user, &known.with_cluster_name(need), from).allows())
+        !known.is_outdated(asker)
+            && needs.all(|need| known.users.judge(&asker.user, &known.with_cluster_name(need), from).allows())
     }
 
     /// Whether a producer may be sent a half message of the topic in a transaction check.
@@ -557,5 +576,44 @@ mod tests {
         assert_eq!(ended().await, None);
         leader.learn("test", 8, &[]);
         assert_eq!(ended().await.map(|refused| refused.code), Some(Code::Unauthorized));
+    }
+
+    #[tokio::test]
+    async fn a_principal_ends_with_its_password_or_a_disabling_and_outlives_other_changes() {
+        let (guard, orders) = (guard(AccessMode::Enforcing), [Intent::Produce("orders")]);
+        guard.learn("test", 1, &[user(&guard, "alice", &[])]);
+        let old = asked_by(&guard, SECRET).await.expect("the right secret");
+        let alice = user(&guard, "alice", &["Topic:orders"]);
+        guard.learn("test", 2, std::slice::from_ref(&alice));
+        assert_eq!((guard.authorize(&old, orders), guard.has_revoked(&old)), (Ok(()), false));
+
+        let alice = User { secret: guard.keys().seal("alice", "another secret").expect("a key"), ..alice };
+        guard.learn("test", 5, std::slice::from_ref(&alice));
+        assert!(guard.authorize(&old, orders).is_err() && !guard.vouches_for(&old, orders), "permission");
+        guard.revoked(&old).await;
+        let forwarded = CallContext { asker: Some(Asker { user: "alice".into(), users_at: 3 }), ..old };
+        assert!(!guard.has_revoked(&forwarded), "another node may have had the new password earlier");
+
+        let new = asked_by(&guard, "another secret").await.expect("the right secret");
+        assert_eq!(guard.authorize(&new, orders), Ok(()));
+        guard.learn("test", 6, &[User { status: UserStatus::Disabled, ..alice.clone() }]);
+        guard.learn("test", 7, &[alice]);
+        assert!(guard.has_revoked(&new));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_wrong_password_is_one_guess() {
+        let guard = guard(AccessMode::Enforcing);
+        guard.learn("test", 1, &[user(&guard, "alice", &[])]);
+        for _ in 0..100 {
+            assert_eq!(asked_by(&guard, "stale").await.expect_err("wrong").code, Code::Unauthorized);
+        }
+        for guess in 1..10 {
+            assert_eq!(
+                asked_by(&guard, &guess.to_string()).await.expect_err("wrong").code,
+                Code::Unauthorized
+            );
+        }
+        assert_eq!(asked_by(&guard, SECRET).await.expect_err("ten guesses").code, Code::TooManyRequests);
     }
 }

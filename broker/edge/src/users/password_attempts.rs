@@ -6,11 +6,12 @@
 //! | Case | Counted against |
 //! |---|---|
 //! | the user has authenticated from this address before | that user and address, so another client behind the same NAT cannot lock it out |
+//! | the address has sent the same wrong password before | nothing, so a device with a stale password locks no other out |
 //! | an IPv6 address | its /64 network |
 //! | the table is full | one allowance for all addresses that are not in it |
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 
 const BURST: u32 = 10;
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Of each of the two tables.
+/// Of each of the tables.
 const ENTRIES_MAX: usize = 65_536;
 const OVERFLOW: Key = 0;
 
@@ -37,23 +38,35 @@ struct Table {
     /// When the allowance is complete again.
     restored_at: HashMap<Key, Instant>,
     authenticated: HashSet<Key>,
+    wrong_guesses: HashSet<Key>,
     swept_at: Option<Instant>,
 }
 
 impl PasswordAttempts {
+    /// What identifies a repetition, for [`Self::limit`]. A SCRAM proof is different each time, and has none.
+    pub(super) fn guess(&self, of: impl Hash) -> Key {
+        self.hasher.hash_one(of)
+    }
+
     /// Runs `check`, or returns `None` if the allowance is used up. The check runs under the lock, so that concurrent
     /// guesses cannot exceed the allowance.
     pub(super) fn limit<T, E>(
         &self,
         from: Option<IpAddr>,
         user: &str,
+        guess: Option<Key>,
         check: impl FnOnce() -> Result<T, E>,
     ) -> Option<Result<T, E>> {
         let mut table = self.table.lock();
         let (pair, key, restored_at) = self.allowance(&mut table, from, user)?;
         let checked = check();
         if checked.is_err() {
-            table.restored_at.insert(key, restored_at + INTERVAL);
+            if table.wrong_guesses.len() >= ENTRIES_MAX {
+                table.wrong_guesses.clear();
+            }
+            if guess.is_none_or(|guess| table.wrong_guesses.insert(guess)) {
+                table.restored_at.insert(key, restored_at + INTERVAL);
+            }
         } else if table.authenticated.insert(pair) && table.authenticated.len() > ENTRIES_MAX {
             table.authenticated = HashSet::from([pair]);
         }
@@ -101,7 +114,7 @@ mod tests {
 
     fn is_checked(attempts: &PasswordAttempts, from: u32, user: &str, is_right: bool) -> bool {
         let check = || if is_right { Ok(()) } else { Err(()) };
-        attempts.limit(Some(Ipv4Addr::from_bits(from).into()), user, check).is_some()
+        attempts.limit(Some(Ipv4Addr::from_bits(from).into()), user, None, check).is_some()
     }
 
     #[tokio::test(start_paused = true)]

@@ -67,7 +67,7 @@ const TOLD_AGAIN_LAST: Duration = Duration::from_secs(30);
 type Replies = mpsc::Sender<Result<TelemetryCommand, Status>>;
 
 impl Front {
-    /// Serves one stream until the client closes it or the node stops.
+    /// Serves one stream until the client closes it, its credential ends or the node stops.
     pub(crate) fn telemetry(
         &self,
         context: CallContext,
@@ -78,7 +78,9 @@ impl Front {
         tokio::spawn(async move {
             let stopping = front.edge.stopping().clone();
             tokio::select! {
-                () = front.serve_telemetry(context, commands, &replies) => {}
+                () = front.serve_telemetry(context.clone(), commands, &replies) => {}
+                // The client opens another stream, with the credential that it has now.
+                () = front.edge.guard().revoked(&context) => {}
                 () = stopping.cancelled() => {}
                 () = replies.closed() => {}
             }

@@ -6,7 +6,7 @@
 //! | `permissive` | is served, counted and logged | a wrong password is counted and logged | must be right |
 //! | `enforcing` | is disconnected | must be right | must be right |
 //!
-//! A connection authenticates once. Each request is authorized by the present rules of its user.
+//! A connection authenticates once, and ends with its credential. Each request is authorized by the present rules of its user.
 
 use bytes::Bytes;
 use ledgermq_access::scram::{Exchange, Hash};
@@ -78,6 +78,10 @@ impl Sasl {
 
     /// Lets an ordinary request through if the client has authenticated, or need not.
     pub async fn admit(&mut self, call: &Call, api: ApiKey) -> Result<(), Closed> {
+        if call.edge().guard().has_revoked(&call.context) {
+            let why = "its user was disabled or deleted, or has a new password";
+            return Err(Closed::because("authentication_failed", why));
+        }
         if self.is_done() {
             return Ok(());
         }

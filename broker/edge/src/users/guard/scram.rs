@@ -35,7 +35,7 @@ impl Guard {
                 known.users.authenticate_scram(&proof)
             });
             let derived = derived.await.map_err(|_| not_heard())?;
-            verified = self.password_attempts.limit(from, &user, || derived);
+            verified = self.password_attempts.limit(from, &user, None, || derived);
         }
         let refused = match verified {
             Some(Ok((user, last_message))) => return Ok((Asker { user, users_at }, last_message)),

@@ -71,13 +71,6 @@ impl Guard {
         Asker { user: user.into(), users_at: self.changed().unwrap_or(0) }
     }
 
-    /// Whether the user of an open connection was disabled or deleted.
-    pub(crate) fn has_revoked(&self, context: &CallContext) -> bool {
-        let known = self.known.borrow();
-        let user = known.as_ref().zip(context.asker.as_ref()).filter(|_| !self.lets_everybody_in());
-        user.is_some_and(|(known, asker)| !known.users.is_enabled(&asker.user))
-    }
-
     fn rules_allow(&self, context: &CallContext, intent: Intent<'_>, subject: &str) -> bool {
         let known = self.known.borrow();
         let (Some(known), Some(asker)) = (known.as_ref(), &context.asker) else { return false };

@@ -100,10 +100,13 @@ fn passwords_and_tokens_work_on_every_node_with_the_permissions_and_audit_of_all
         .find(|deed| text(&deed["what"]).contains("Topic:secret"));
     assert_eq!(created.map(|deed| (text(&deed["by"]), text(&deed["from"]))), Some(("admin", "192.0.2.9")));
 
-    let guesser = proxied.with("X-Forwarded-For", "192.0.2.66").as_user(("admin", "a guess"));
-    guesser.get("/v1/cluster").problem(401, "UNAUTHORIZED", "secret key is wrong");
-    let slowed =
-        until_status(429, || guesser.get("/v1/cluster")).problem(429, "TOO_MANY_REQUESTS", "wrong passwords");
+    let guesses = std::cell::Cell::new(0);
+    let guess = || {
+        let password = format!("guess {}", guesses.replace(guesses.get() + 1));
+        proxied.with("X-Forwarded-For", "192.0.2.66").as_user(("admin", &password)).get("/v1/cluster")
+    };
+    guess().problem(401, "UNAUTHORIZED", "secret key is wrong");
+    let slowed = until_status(429, guess).problem(429, "TOO_MANY_REQUESTS", "wrong passwords");
     assert_eq!(slowed.header("retry-after"), Some("1"));
     admin.get("/v1/cluster").ok();
 }

@@ -158,8 +158,14 @@ fn every_request_is_authorized_by_the_present_rules_of_its_user() {
     let by_id = shop.call(12, &MetadataRequest { topics, ..Default::default() }).topics.remove(0);
     assert_eq!((by_id.error_code, by_id.name), (denied, None));
 
+    admin(node, "PATCH", "/v1/users/shop", &json!({ "password": "another-secret" }));
+    shop.send(12, &MetadataRequest::default());
+    assert_eq!(shop.frame(), None, "the old password keeps its permissions");
+    let mut shop = plain(node, ("shop", "another-secret")).expect("the new password");
+    assert_eq!(errors(&mut shop, "orders"), [allowed, denied, allowed, allowed]);
     admin(node, "DELETE", "/v1/users/shop", &Value::Null);
-    eventually("the deletion", || (errors(&mut shop, "orders") == [denied; 4]).then_some(()));
+    shop.send(12, &MetadataRequest::default());
+    assert_eq!(shop.frame(), None, "a deleted user keeps its permissions");
 }
 
 #[test]
