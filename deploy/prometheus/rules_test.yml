@@ -449,6 +449,50 @@ tests:
               summary: "TLS handshakes between broker-2:8083 and another node fail: expired"
               description: "docs/security.md explains the reasons. The node's log identifies the other node."
 
+  - name: each loss of an MQTT client raises an alert
+    interval: 15s
+    input_series:
+      - series: 'ledgermq_mqtt_session_gaps_total{instance="broker-1:8083"}'
+        values: "0x20 1x20"
+      - series: 'ledgermq_expired_unread_messages{consumer_group="mqtt-a-1"}'
+        values: "0x20 1x20"
+      - series: 'ledgermq_mqtt_messages_dropped_total{instance="broker-1:8083"}'
+        values: "0x20 1x20"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LedgerMQMqttSessionGaps
+      - eval_time: 8m
+        alertname: LedgerMQMqttSessionGaps
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              instance: broker-1:8083
+            exp_annotations:
+              summary: "retention overtook MQTT sessions on broker-1:8083"
+              description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/mqtt.md"
+      - eval_time: 4m
+        alertname: LedgerMQMqttShareGaps
+      - eval_time: 8m
+        alertname: LedgerMQMqttShareGaps
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              consumer_group: mqtt-a-1
+            exp_annotations:
+              summary: "retention overtook the MQTT share mqtt-a-1"
+              description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/mqtt.md"
+      - eval_time: 4m
+        alertname: LedgerMQMqttMessagesDropped
+      - eval_time: 8m
+        alertname: LedgerMQMqttMessagesDropped
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              instance: broker-1:8083
+            exp_annotations:
+              summary: "broker-1:8083 drops messages of MQTT clients"
+              description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/mqtt.md"
+
   - name: sends that a quota keeps rejecting raise its own alert and are no failed requests
     interval: 15s
     input_series:

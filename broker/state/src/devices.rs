@@ -1,5 +1,6 @@
 //! What the leader reads about device sessions, retained messages, bindings and shares.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use ledgermq_common::subjects;
 
 use crate::applied::devices::{DeviceSession, Retained};
 use crate::machine::BrokerState;
+use crate::names::TopicId;
 
 /// Subjects that one page of retained messages examines, so that apply does not wait for long.
 const RETAINED_EXAMINED_MAX: usize = 4_096;
@@ -116,6 +118,32 @@ impl BrokerState {
             }
         }
         (found, None)
+    }
+
+    /// In the home: the seconds for which each topic should keep its messages for the present sessions.
+    pub fn retention_wanted_by_sessions(&self) -> BTreeMap<String, u32> {
+        let devices = &self.applied_state().devices;
+        let topics = devices.bindings.readable().map(|stream| &stream.topic);
+        topics
+            .filter_map(|topic| Some((topic.clone(), devices.sessions.readers.retention_s(topic)?)))
+            .collect()
+    }
+
+    /// What this broker group has stored of that.
+    pub fn retention_for_sessions(&self) -> BTreeMap<String, u32> {
+        self.applied_state().devices.retention.clone()
+    }
+
+    /// Whether the queue has no message below `end` that the share has yet to receive or to acknowledge.
+    pub fn has_share_finished(&self, consumer_group: &str, topic: TopicId, queue: u32, end: u64) -> bool {
+        let applied = self.applied_state();
+        let id = applied.consumer_group_names.get(consumer_group);
+        let progress = id.and_then(|id| applied.subscriptions.get(&(*id, topic))?.queues.get(&queue));
+        applied.range(topic, queue).is_none_or(|range| range.min >= end)
+            || progress.is_some_and(|of| {
+                of.leases.range(..end).next().is_none()
+                    && of.unseen(end).all(|(from, to)| from >= to.min(end))
+            })
     }
 
     /// Up to `max` shares without members: the number and the consumer group of each.

@@ -10,6 +10,7 @@
 //! | one of a few names | u8, its number |
 //! | perhaps a value | bool, then the value; its default where there is none |
 //! | struct | the fields that [`encoded_fields`] names, in that order |
+//! | struct with later fields | see [`extended_fields`] |
 //!
 //! Persisted: none of this ever changes.
 
@@ -62,6 +63,52 @@ macro_rules! encoded_fields {
     };
 }
 pub(crate) use encoded_fields;
+
+/// As [`encoded_fields`], for a released struct that has gained fields: `before; number + { added }; after`.
+///
+/// The added fields follow a u64 that never reaches 2^63, whose top bit says that they do. While they all have their
+/// defaults, as they must below their feature level, the bytes are the released ones.
+macro_rules! extended_fields {
+    ($name:ident { $($before:ident),*; $number:ident + { $($added:ident),+ }; $($after:ident),* }) => {
+        impl $crate::encoded::Encoded for $name {
+            fn put(&self, out: &mut bytes::BytesMut) {
+                use $crate::encoded::{EXTENDED, Encoded, is_default};
+                $(Encoded::put(&self.$before, out);)*
+                if $(is_default(&self.$added))&&+ {
+                    Encoded::put(&(self.$number & !EXTENDED), out);
+                } else {
+                    Encoded::put(&(self.$number | EXTENDED), out);
+                    $(Encoded::put(&self.$added, out);)+
+                }
+                $(Encoded::put(&self.$after, out);)*
+            }
+
+            fn read(
+                reader: &mut $crate::command::wire::FieldReader<'_>,
+                field: &'static str,
+            ) -> Result<Self, $crate::command::wire::MalformedField> {
+                use $crate::encoded::{EXTENDED, Encoded, is_default};
+                $(let $before = Encoded::read(reader, stringify!($before))?;)*
+                let number = reader.u64(stringify!($number))?;
+                let is_extended = number & EXTENDED != 0;
+                let value = Self {
+                    $($before,)*
+                    $number: number & !EXTENDED,
+                    $($added: if is_extended { Encoded::read(reader, stringify!($added))? } else { Default::default() },)+
+                    $($after: Encoded::read(reader, stringify!($after))?,)*
+                };
+                if is_extended $(&& is_default(&value.$added))+ { Err(reader.malformed(field)) } else { Ok(value) }
+            }
+        }
+    };
+}
+pub(crate) use extended_fields;
+
+pub(crate) const EXTENDED: u64 = 1 << 63;
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
 
 macro_rules! numbers {
     ($($number:ident: $($id:ident)*;)*) => {$(

@@ -158,8 +158,8 @@ pub use command::{
 pub use command::{BatchTopic, StoreBatch, encode_batch, encoded_batch_bytes};
 pub use command::{
     BindTopic, ChangeSubscriptions, CloseShare, Connecting, ConnectionEnd, DeleteRetained, DisconnectDevices,
-    EndDeviceSession, ExpireDevices, OpenShare, PublishedItem, Publishing, ReportProgress, SessionReport,
-    UnbindTopic, Wills, records_bytes,
+    EndDeviceSession, ExpireDevices, KeepForSessions, OpenShare, PublishedItem, Publishing, ReportProgress,
+    SessionReport, SettleStreams, UnbindTopic, Wills, records_bytes,
 };
 pub use command::{CatalogChange, CatalogEntry, ChangeCatalog, CreateConfiguredTopic, TopicPart, TopicPlan};
 pub use command::{ChangeAccess, ChangeQuota, Deed, NoteDeed};

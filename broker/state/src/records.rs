@@ -233,6 +233,7 @@ records! {
     Quotas
     CatalogTopic LastCatalogId PartitionGroup PartitionGroupMember PartitionOffset
     Seal PendingSeal
+    SessionRetention
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

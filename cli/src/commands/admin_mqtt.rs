@@ -77,10 +77,7 @@ pub async fn run(admin: &Admin, command: MqttCommand, yes: bool) -> anyhow::Resu
             Ok(bindings(&all))
         }
         MqttCommand::Unbind { topic } => {
-            output::confirm(
-                &format!("Unbind {topic}? Sessions lose its messages that they have not received."),
-                yes,
-            )?;
+            output::confirm(&format!("Unbind {topic}? Subscribers will not get its later messages."), yes)?;
             Ok(bindings(&admin.unbind_device_topic(wire::UnbindDeviceTopicRequest { topic }).await?))
         }
         MqttCommand::Bindings => {

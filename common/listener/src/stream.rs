@@ -94,6 +94,15 @@ impl ClientStream {
         let _ = self.socket().set_linger(Some(Duration::ZERO));
     }
 
+    /// Makes writes follow what the client reads, instead of a send buffer of megabytes. Only Linux can.
+    pub fn limit_unsent_bytes(&self, bytes: u32) {
+        // If this fails the client has gone already.
+        #[cfg(target_os = "linux")]
+        let _ = self.socket().set_tcp_notsent_lowat(bytes);
+        #[cfg(not(target_os = "linux"))]
+        let _ = bytes;
+    }
+
     /// Costs a file descriptor.
     pub fn watch_for_reset(&self) -> io::Result<ResetWatch> {
         self.socket().try_clone().map(ResetWatch)

@@ -57,6 +57,10 @@ pub const TOPIC_CONFIG: FeatureLevel = FeatureLevel::new(3);
 /// Device sessions, retained messages, bindings, and ACL rules for subjects (`broker/state/src/applied/devices`).
 pub const DEVICE_SESSIONS: FeatureLevel = FeatureLevel::new(3);
 
+/// Sessions and shares keep their backlogs through retention, new options and new bindings; more subscriptions, and
+/// late wills (`broker/state/src/applied/devices`).
+pub const DEVICE_BACKLOGS: FeatureLevel = FeatureLevel::new(4);
+
 /// Users and their rules, and what administrators did.
 pub const ACCESS: FeatureLevel = FeatureLevel::new(1);
 

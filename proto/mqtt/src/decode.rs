@@ -127,8 +127,9 @@ impl Body {
 
     fn connect(&mut self) -> Result<Connect, DecodeError> {
         let name: String = self.take("protocol name")?;
-        self.version = match (name.as_str(), self.take("protocol level")?) {
-            ("MQTT", 4) => Version::V3_1_1,
+        let level: u8 = self.take("protocol level")?;
+        self.version = match (name.as_str(), level) {
+            ("MQTT", 4 | 0x84) => Version::V3_1_1,
             ("MQTT", 5) => Version::V5,
             ("MQTT" | "MQIsdp", level) => return Err(DecodeError::UnsupportedVersion { level }),
             _ => return Err(malformed("protocol name", "is not MQTT")),
@@ -143,6 +144,7 @@ impl Body {
         }
         Ok(Connect {
             version: self.version,
+            is_bridge: level == 0x84,
             clean_start: flags & 0x02 != 0,
             keep_alive_s: self.take("keep alive")?,
             properties: self.properties(Holder::Connect)?,

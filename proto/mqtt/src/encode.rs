@@ -117,13 +117,23 @@ impl Publish {
 }
 
 fn put_connect(connect: &Connect, out: &mut impl Out) {
-    let Connect { version, client_id, clean_start, keep_alive_s, user, password, will, properties } = connect;
+    let Connect {
+        version,
+        client_id,
+        clean_start,
+        keep_alive_s,
+        is_bridge,
+        user,
+        password,
+        will,
+        properties,
+    } = connect;
     let of_will =
         will.as_ref().map_or(0, |will| 0x04 | (will.qos.number() << 3) | (u8::from(will.retain) << 5));
     let of_user = (u8::from(user.is_some()) << 7) | (u8::from(password.is_some()) << 6);
     put_prefixed(b"MQTT", out);
     out.write(&[
-        if *version == Version::V5 { 5 } else { 4 },
+        if *version == Version::V5 { 5 } else { 4 | (u8::from(*is_bridge) << 7) },
         of_user | of_will | (u8::from(*clean_start) << 1),
     ]);
     keep_alive_s.put(out);

@@ -38,6 +38,8 @@ pub struct Connect {
     /// *Clean Session* in MQTT 3.1.1.
     pub clean_start: bool,
     pub keep_alive_s: u16,
+    /// The top bit of the protocol level, which a bridge of MQTT 3.1.1 sets. It is no part of the standard.
+    pub is_bridge: bool,
     pub user: Option<String>,
     pub password: Option<Bytes>,
     pub will: Option<Will>,

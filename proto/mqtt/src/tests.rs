@@ -20,6 +20,7 @@ fn examples() -> Vec<(Version, &'static [u8], Packet)> {
         client_id: text("c"),
         clean_start: true,
         keep_alive_s: 10,
+        is_bridge: false,
         user: Some(text("u")),
         password: Some(Bytes::from("p")),
         will: Some(will.clone()),

@@ -151,8 +151,8 @@ async fn bindings(page: &Page, tabs: Markup) -> Result<Reply> {
     let list = page.admin.list_device_bindings(Default::default()).await?;
     let may_change = page.may(Intent::AdministerCluster);
     let lost = page.t(
-        "Sessions lose the messages of this topic that they have not received.",
-        "会话尚未收到的该主题消息将不再投递。",
+        "Subscribers will not get the later messages of this topic.",
+        "订阅者将不再收到该主题之后的消息。",
     );
     let rows = html! {
         @for binding in &list.bindings {

@@ -1,15 +1,15 @@
 //! One connection of a device, from its accepted connect to its end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ledgermq_common::devices::{
-    Bindings, DeviceMessage, Offsets, Progress, Qos, SUBSCRIPTIONS_PER_SESSION_MAX, Stream, Subscription,
-    SubscriptionOptions,
+    Bindings, DeviceMessage, FILTERS_PER_REQUEST_MAX, Offsets, Progress, Qos, SHARES_PER_SESSION_MAX,
+    SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_PER_SESSION_MAX, Source, Stream, Subscription,
 };
 use ledgermq_common::names::excerpt;
-use ledgermq_common::subjects::{check_filter, share_group, split_share};
+use ledgermq_common::subjects::{DEFAULT_TOPIC, check_filter, share_group, split_share};
 use ledgermq_proto::forward::device_request as request;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,7 +33,8 @@ pub struct Link {
     subscribed: AtomicU64,
     reported: AtomicU64,
     /// The shares whose consumer groups are known to be started, and in which it may hold leases.
-    pub(super) shares: Mutex<BTreeSet<(u64, String)>>,
+    /// Each has the version of the bindings by which its broker groups were chosen.
+    pub(super) shares: Mutex<BTreeMap<(u64, String), u64>>,
 }
 
 /// The part of a link that its node's tasks see.
@@ -49,14 +50,6 @@ impl Open {
         self.closed.cancel();
         first
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subscribed {
-    /// One for each filter.
-    pub results: Vec<Result<Subscription, Refused>>,
-    /// For [`Devices::retained`].
-    pub as_of: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -90,24 +83,32 @@ impl Link {
         self.open.close(CloseReason::TakenOver)
     }
 
-    /// Only one call of this method or of [`Self::unsubscribe`] may be in flight.
+    /// Returns one result for each of `wanted`, which have a filter, options, and a `retained_as_of` above 0 to ask
+    /// for the retained messages. Only one call of this method or of [`Self::unsubscribe`] may be in flight.
     pub async fn subscribe(
         &self,
-        filters: Vec<(String, SubscriptionOptions)>,
-    ) -> Result<Subscribed, DeviceError> {
+        wanted: Vec<Subscription>,
+    ) -> Result<Vec<Result<Subscription, Refused>>, DeviceError> {
+        let mut results = Vec::with_capacity(wanted.len());
+        for part in wanted.chunks(FILTERS_PER_REQUEST_MAX) {
+            results.extend(self.subscribe_part(part).await?);
+        }
+        Ok(results)
+    }
+
+    async fn subscribe_part(
+        &self,
+        part: &[Subscription],
+    ) -> Result<Vec<Result<Subscription, Refused>>, DeviceError> {
         let context = self.call_context();
         for _ in 0..SUBSCRIBE_ATTEMPTS_MAX {
             let bindings = self.devices.known_bindings();
-            let checked = filters.iter().enumerate().map(|(position, (filter, options))| {
-                if position >= SUBSCRIPTIONS_PER_SESSION_MAX {
-                    return Err(too_many(filter));
-                }
-                self.check_subscription(&bindings, filter, *options)
-            });
-            let checked: Vec<Result<Subscription, Refused>> = checked.collect();
+            let checked: Vec<_> =
+                part.iter().map(|of| self.check_subscription(&bindings, of.clone())).collect();
+            self.check_credential()?;
             let wanted: Vec<Subscription> = checked.iter().flatten().cloned().collect();
             if wanted.is_empty() {
-                return Ok(Subscribed { results: checked, as_of: 0 });
+                return Ok(checked);
             }
             let request = request::Subscribe {
                 epoch: self.epoch,
@@ -131,18 +132,25 @@ impl Link {
             }
             // A filter that is listed twice has the last options, and each position reports its own.
             let result = |wanted: Subscription| match made.iter().find(|made| made.filter == wanted.filter) {
-                Some(made) => Ok(Subscription { options: wanted.options, ..made.clone() }),
+                Some(made) => Ok(Subscription {
+                    options: wanted.options,
+                    retained_as_of: if wanted.retained_as_of > 0 {
+                        subscribed.as_of
+                    } else {
+                        made.retained_as_of
+                    },
+                    ..made.clone()
+                }),
                 None => Err(too_many(&wanted.filter)),
             };
-            let results = checked.into_iter().map(|checked| checked.and_then(result)).collect();
-            return Ok(Subscribed { results, as_of: subscribed.as_of });
+            return Ok(checked.into_iter().map(|checked| checked.and_then(result)).collect());
         }
         Err(Refused::new(Code::HaNotAvailable, "the bindings of topics keep changing; retry").into())
     }
 
     pub async fn unsubscribe(&self, mut filters: Vec<String>) -> Result<(), DeviceError> {
         filters.retain(|filter| check_filter(filter).is_ok());
-        for filters in filters.chunks(SUBSCRIPTIONS_PER_SESSION_MAX) {
+        for filters in filters.chunks(FILTERS_PER_REQUEST_MAX) {
             let sequence = self.subscribed.fetch_add(1, Ordering::Relaxed) + 1;
             let request = request::Unsubscribe { epoch: self.epoch, sequence, filters: filters.to_vec() };
             self.call(&self.call_context(), Request::Unsubscribe(request)).await?;
@@ -180,13 +188,30 @@ impl Link {
         Ok(ended.map(drop)?)
     }
 
-    /// Whether the present rules let the client receive a message with this subject.
-    pub fn may_receive(&self, subject: &str) -> bool {
+    /// Whether the present rules let the client receive a message. After an error the message is still owed.
+    pub fn may_receive(&self, subject: &str, source: &Source) -> Result<bool, DeviceError> {
         let guard = self.devices.edge().guard();
-        guard.lets_everybody_in() || {
-            let bindings = self.devices.known_bindings();
-            guard.allows_subject(self.context(), Intent::Subscribe(bindings.topic_of(subject)), subject)
+        if guard.lets_everybody_in() {
+            return Ok(true);
         }
+        let bindings = self.devices.known_bindings();
+        let present = bindings.topic_of(subject);
+        let stored_in = match source {
+            Source::Stream { stream, .. } => bindings.stream(*stream).map_or(present, |stream| &stream.topic),
+            Source::Retained { .. } => present,
+        };
+        let allows = |topic| guard.allows_subject(self.context(), Intent::Subscribe(topic), subject);
+        // The permission on a bound topic also covers its subjects from before the bind.
+        let is_allowed = allows(stored_in) || (stored_in == DEFAULT_TOPIC && allows(present));
+        self.check_credential().map(|()| is_allowed)
+    }
+
+    /// Call it after a check of the rules, which deny a disabled user everything.
+    pub(super) fn check_credential(&self) -> Result<(), DeviceError> {
+        if self.devices.edge().guard().has_revoked(self.context()) {
+            return Err(DeviceError::Closed(self.open.close(CloseReason::Unauthorized)));
+        }
+        Ok(())
     }
 
     /// Charges a delivery to the quotas of its user and topic. `false`: it has to wait with [`Self::pace`].
@@ -222,9 +247,9 @@ impl Link {
     fn check_subscription(
         &self,
         bindings: &Bindings,
-        text: &str,
-        mut options: SubscriptionOptions,
+        mut wanted: Subscription,
     ) -> Result<Subscription, Refused> {
+        let Subscription { filter: text, options, .. } = &mut wanted;
         check_filter(text)
             .map_err(|invalid| Refused::new(Code::IllegalFilterExpression, invalid.to_string()))?;
         let (guard, (_, filter)) = (self.devices.edge().guard(), split_share(text));
@@ -235,7 +260,7 @@ impl Link {
         } else {
             guard.authorize_subject(self.context(), Intent::Subscribe(bindings.topic_of(filter)), filter)?;
         }
-        Ok(Subscription { filter: text.to_owned(), options, ..Subscription::default() })
+        Ok(wanted)
     }
 
     /// The ends of the streams outside the home that the subscriptions read.
@@ -292,9 +317,11 @@ fn amount_of(message: &DeviceMessage) -> Amount {
 
 fn too_many(filter: &str) -> Refused {
     let why = format!(
-        "no room for a subscription to \"{}\": a session has at most {SUBSCRIPTIONS_PER_SESSION_MAX}, and the cluster \
-         limits its shares and the memory of its sessions",
-        excerpt(filter)
+        "no room for a subscription to \"{}\": a session has at most {SUBSCRIPTIONS_PER_SESSION_MAX} in {} MiB (256 \
+         below feature level 4), of which {SHARES_PER_SESSION_MAX} may be shared, and the cluster limits its shares and the \
+         memory of its sessions; use wildcards, or unsubscribe from other filters",
+        excerpt(filter),
+        SUBSCRIPTIONS_BYTES_MAX >> 20
     );
     Refused::new(Code::TooManyRequests, why)
 }

@@ -44,8 +44,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::link::Open;
-pub use self::link::{Disconnect, Link, Subscribed};
-pub use self::publish::{Publish, check_message};
+pub use self::link::{Disconnect, Link};
+pub use self::publish::{Publish, Rejection, check_message};
 pub use self::reads::{Read, RetainedPage, StreamMessage, StreamPage, decompressed, device_message};
 use self::reports::Reports;
 pub use self::shares::{Receipt, SharedMessage, lease_holder};
@@ -123,7 +123,7 @@ pub enum CloseReason {
     TakenOver,
     #[error("an administrator has deleted the session")]
     Deleted,
-    #[error("the user was disabled or deleted")]
+    #[error("the user was disabled or deleted, or has a new password")]
     Unauthorized,
     #[error("this node cannot reach the leader of the broker group that stores the sessions")]
     HomeUnreachable,
@@ -225,6 +225,7 @@ impl Devices {
             undeliverable: AtomicU64::new(0),
         }));
         tokio::spawn(stopping.clone().run_until_cancelled_owned(devices.clone().watch_home()));
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(devices.clone().watch_users()));
         tokio::spawn(stopping.run_until_cancelled_owned(devices.clone().send_reports()));
         devices
     }
@@ -300,6 +301,8 @@ impl Devices {
         };
         let link = Link::open(self, context, connected.epoch);
         drop(connecting);
+        // The users may have changed before the connection was listed.
+        link.check_credential()?;
         self.load_bindings(connected.bindings_version).await?;
         let state = SessionState {
             subscriptions: connected.subscriptions.into_iter().map(wire::read_subscription).collect(),
@@ -332,6 +335,12 @@ impl Devices {
             }
         }
         Ok(())
+    }
+
+    /// Before a message is skipped for its topic or offset: it may have been stored by newer bindings than this node has.
+    async fn current_bindings(&self) -> Result<Arc<Bindings>, Refused> {
+        self.learn_bindings(self.edge().device_bindings(&CallContext::internal(CALL_TIMEOUT)).await?);
+        Ok(self.known_bindings())
     }
 
     /// The first connection of a cluster creates the default topic.
@@ -431,6 +440,8 @@ pub(crate) fn intent_of(request: &DeviceRequest) -> Option<Intent<'static>> {
         | Request::Read(_)
         | Request::ReadRetained(_)
         | Request::OpenShare(_)
+        | Request::KeepForSessions(_)
+        | Request::SharesFinished(_)
         | Request::CloseShare(_) => Intent::AdministerCluster,
     })
 }

@@ -40,6 +40,21 @@ pub struct Publish {
     pub packet_id: u16,
 }
 
+/// Why one message was not stored.
+#[derive(Debug, Clone)]
+pub struct Rejection {
+    pub refused: Refused,
+    /// The message is illegal, or the user's rules deny it, so sending it again cannot help.
+    pub is_final: bool,
+}
+
+impl From<Refused> for Rejection {
+    /// Even a denial by the leader is not final: its copy of the users differs from this node's for the moment.
+    fn from(refused: Refused) -> Self {
+        Self { refused, is_final: false }
+    }
+}
+
 /// Checks what the log and its readers rely on.
 pub fn check_message(message: &DeviceMessage) -> Result<(), Refused> {
     check_subject(&message.subject)
@@ -68,7 +83,7 @@ impl Link {
         &self,
         messages: Vec<Publish>,
         releases: Vec<u16>,
-    ) -> Result<Vec<Result<(), Refused>>, DeviceError> {
+    ) -> Result<Vec<Result<(), Rejection>>, DeviceError> {
         let (guard, bindings) = (self.devices.edge().guard(), self.devices.known_bindings());
         let (mut results, mut accepted) =
             (Vec::with_capacity(messages.len()), Vec::with_capacity(messages.len()));
@@ -77,9 +92,11 @@ impl Link {
             let subject = &publish.message.subject;
             let intent = Intent::Produce(bindings.topic_of(subject));
             let checked = guard.authorize_subject(self.context(), intent, subject);
-            results.push(checked.and_then(|()| check_message(&publish.message)));
+            let checked = checked.and_then(|()| check_message(&publish.message));
+            results.push(checked.map_err(|refused| Rejection { refused, is_final: true }));
             accepted.extend(results[position].is_ok().then_some((position, publish)));
         }
+        self.check_credential()?;
         let (mut rest, mut size) = (accepted.as_slice(), PUBLISH_MESSAGES_MAX);
         let mut releases = releases.as_slice();
         while !rest.is_empty() || !releases.is_empty() {
@@ -94,7 +111,7 @@ impl Link {
                         let (position, Publish { message, .. }) =
                             part.get(index as usize).ok_or_else(wrong_reply)?;
                         results[*position] =
-                            Err(not_stored(reason, message, bindings.topic_of(&message.subject)));
+                            Err(not_stored(reason, message, bindings.topic_of(&message.subject)).into());
                     }
                 }
                 Err(refused)
@@ -104,8 +121,10 @@ impl Link {
                     size = part.len() / 2;
                     continue;
                 }
+                // The leader has learned first that the credential has ended.
+                Err(refused) if refused.code == Code::Unauthorized => return Err(refused.into()),
                 Err(refused) => {
-                    part.iter().for_each(|(position, _)| results[*position] = Err(refused.clone()))
+                    part.iter().for_each(|(position, _)| results[*position] = Err(refused.clone().into()))
                 }
             }
             rest = behind;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flate2::read::{GzDecoder, ZlibDecoder};
 use ledgermq_common::GroupName;
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::devices::{DeviceMessage, Stream};
+use ledgermq_common::devices::{Bindings, DeviceMessage, FILTERS_PER_REQUEST_MAX, Stream};
 use ledgermq_common::limits::{LONG_POLLING_MS_MAX, MESSAGE_BODY_BYTES_MAX};
 use ledgermq_common::message::{BodyEncoding, MessageProperties};
 use ledgermq_proto::forward::device_reply::{Entry, Page};
@@ -26,7 +26,7 @@ use crate::leader_watch::PAUSE;
 #[derive(Debug, Clone, Default)]
 pub struct Read {
     pub from: u64,
-    /// Empty: every message.
+    /// Empty, or more than a request takes: every message.
     pub filters: Vec<String>,
     pub messages_max: u32,
     /// How long to wait at the end of the stream. A read with filters does not wait.
@@ -62,8 +62,10 @@ pub struct RetainedPage {
 
 impl StreamMessage {
     pub(super) fn new(offset: u64, stored_at: UnixMillis, age_ms: u64, message: DeviceMessage) -> Self {
-        let left =
-            |seconds: u32| Duration::from_secs(seconds.into()).saturating_sub(Duration::from_millis(age_ms));
+        // An expiry of 0 means "now or never", and passing a message on takes a moment.
+        let left = |seconds: u32| {
+            Duration::from_secs(seconds.max(1).into()).saturating_sub(Duration::from_millis(age_ms))
+        };
         let expires_at = message.expiry_s.map(|seconds| Instant::now() + left(seconds));
         Self { offset, stored_at, expires_at, message }
     }
@@ -77,7 +79,10 @@ impl StreamMessage {
 impl Devices {
     /// Reads up to about 1 MiB of a stream.
     pub async fn read(&self, stream: &Stream, read: Read) -> Result<StreamPage, Refused> {
-        let Read { from, filters, messages_max, wait } = read;
+        let Read { from, mut filters, messages_max, wait } = read;
+        if filters.len() > FILTERS_PER_REQUEST_MAX {
+            filters.clear();
+        }
         let longest =
             if filters.is_empty() { Duration::from_millis(LONG_POLLING_MS_MAX) } else { Duration::ZERO };
         let (wait, began) = (wait.min(longest), Instant::now());
@@ -96,11 +101,20 @@ impl Devices {
             // A leader that is stopping ends each poll at once.
             sleep_until(began + wait.min(PAUSE)).await;
         }
-        let (bindings, count) = (self.known_bindings(), entries.len());
-        let messages = entries.into_iter().map(StreamMessage::of_entry);
-        let messages =
-            messages.filter(|it| bindings.admits(&stream.topic, &it.message.subject, it.stored_at));
-        let messages: Vec<StreamMessage> = messages.collect();
+        let mut messages: Vec<StreamMessage> = entries.into_iter().map(StreamMessage::of_entry).collect();
+        let is_admitted =
+            |by: &Bindings, it: &StreamMessage| by.admitted(&stream.topic, &it.message.subject, it.stored_at);
+        let mut bindings = self.known_bindings();
+        if !messages.iter().all(|it| is_admitted(&bindings, it)) {
+            bindings = self.current_bindings().await?;
+        }
+        // The queue of an unbound topic goes on, but its stream has no further message, and none is missing there.
+        let closed_at =
+            bindings.stream(stream.id).map_or(0, |_| bindings.closed_at(stream.id).unwrap_or(u64::MAX));
+        let (next, first) = (if next >= closed_at { next.max(end) } else { next }, first.min(closed_at));
+        messages.retain(|it| it.offset < closed_at);
+        let count = messages.len();
+        messages.retain(|it| is_admitted(&bindings, it));
         self.count_undeliverable(u64::from(undeliverable) + (count - messages.len()) as u64);
         Ok(StreamPage { messages, next, first, end })
     }

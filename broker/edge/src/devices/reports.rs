@@ -117,5 +117,8 @@ fn bytes_of(progress: &Progress) -> usize {
         Source::Stream { .. } => 20,
         Source::Retained { subject } => 20 + subject.len(),
     });
-    32 + 12 * progress.cursors.len() + in_flight.sum::<usize>()
+    44 + progress.scan.filter.len()
+        + progress.scan.after.len()
+        + 12 * progress.cursors.len()
+        + in_flight.sum::<usize>()
 }

@@ -3,26 +3,29 @@
 //! The leader renews a member's leases while it calls. They are released when its connection ends, and the messages go
 //! to the other members. The subject filter is an SQL filter over the levels of the subject.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::{select_all, try_join_all};
-use ledgermq_common::devices::{Binding, Bindings, Subscription};
+use futures_util::future::{join_all, select_all, try_join_all};
+use ledgermq_common::devices::{Bindings, SHARES_PER_SESSION_MAX, Stream, Subscription, subject_of};
 use ledgermq_common::limits::{ACK_ENTRIES_MAX, RECEIVE_BATCH_MESSAGES_MAX};
 use ledgermq_common::subjects::{self, share_group, split_share};
 use ledgermq_common::{ConsumerGroupName, GroupName, ReceiptHandle, TopicName};
 use ledgermq_proto::forward::device_request::Share;
 use tokio::time::{Instant, sleep};
 
-use super::{CALL_TIMEOUT, Link, Request, StreamMessage, device_message};
+use super::{CALL_TIMEOUT, Link, Reply, Request, StreamMessage, device_message};
 use crate::context::CallContext;
 use crate::forward::wire::{consumer_group, topic};
 use crate::group_call::{
-    AckEntry, Code, Delivered, Filter, ReceiveOptions, ReceiveRequest, Received, Refused,
+    AckEntry, ChangeInvisible, Code, Delivered, Filter, ReceiveOptions, ReceiveRequest, Received, Refused,
 };
 use crate::receive::{OnOutage, Reader};
+use crate::users::Intent;
 use crate::validate::{AUTO_RENEW_LEASE_MS, sql_filter};
 
-/// Short enough that a topic which is bound meanwhile is soon read, too.
+/// The shortest invisible time that does not mean "after the back-off of the consumer group".
+const RELEASE_MS: u64 = 2;
 const POLL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
@@ -51,17 +54,22 @@ impl Link {
         subscription: &Subscription,
         max: u32,
     ) -> Result<Vec<SharedMessage>, Refused> {
+        let mut changes = self.devices.bindings();
+        let bindings = changes.borrow_and_update().clone();
         let name = self.open_share(subscription).await?;
-        let (bindings, context, (_, filter)) =
-            (self.devices.known_bindings(), self.member_context(), split_share(&subscription.filter));
-        self.devices.edge().guard().authorize_share(&context, bindings.topics_of(filter), &name, filter)?;
+        let (guard, context, (_, filter)) =
+            (self.devices.edge().guard(), self.member_context(), split_share(&subscription.filter));
+        guard.authorize_share(&context, bindings.topics_of(filter), &name, filter)?;
         let consumer_group = consumer_group(&name)?;
+        let mut topics: BTreeMap<&str, BTreeSet<GroupName>> = BTreeMap::new();
+        for stream in bindings.streams_of_share(subscription) {
+            topics.entry(&stream.topic).or_default().extend(GroupName::parse(&stream.group));
+        }
+        // The backlog in an earlier topic waits for a member that may read that topic.
+        topics
+            .retain(|topic, _| guard.authorize(&context, [Intent::Consume { topic, group: &name }]).is_ok());
         let mut polls = Vec::new();
-        for name in bindings.topics_of(filter) {
-            let Some(binding) = bindings.topics.get(name).filter(|binding| !binding.streams.is_empty())
-            else {
-                continue;
-            };
+        for (name, groups) in topics {
             let request = ReceiveRequest {
                 consumer_group: consumer_group.clone(),
                 topic: topic(name)?,
@@ -73,20 +81,28 @@ impl Link {
                 poll_until: Instant::now() + POLL,
                 options: ReceiveOptions::default(),
             };
-            polls.push(Box::pin(self.poll(&context, binding, request)));
+            polls.push(Box::pin(self.poll(&context, Vec::from_iter(groups), request)));
         }
-        if polls.is_empty() {
-            sleep(POLL).await;
-            return Ok(Vec::new());
+        let received = tokio::select! {
+            () = sleep(POLL), if polls.is_empty() => return Ok(Vec::new()),
+            _ = changes.changed() => return Ok(Vec::new()),
+            received = async { select_all(polls).await.0 }, if !polls.is_empty() => received?,
+        };
+        // Until the arrival is confirmed, a failure gives the messages back.
+        let mut bindings = self.devices.known_bindings();
+        if !received.messages.iter().all(|delivered| self.is_owed(&bindings, subscription, delivered)) {
+            bindings = self.devices.current_bindings().await?;
         }
-        let received = select_all(polls).await.0?;
+        if !guard.lets_everybody_in() {
+            guard.authorize_share(&context, bindings.topics_of(filter), &name, filter)?;
+        }
         received.arrival.confirm();
         let (mut messages, mut skipped) = (Vec::new(), Vec::new());
         for delivered in received.messages {
             let Some(lease) = delivered.lease else { continue };
             let (topic, consumer_group) = (delivered.message.topic.clone(), consumer_group.clone());
             let receipt = Receipt { topic, consumer_group, handle: lease.handle };
-            match self.shared_message(&bindings, filter, &receipt, &delivered) {
+            match self.shared_message(&bindings, subscription, &receipt, &delivered) {
                 Some(message) => messages.push(SharedMessage { message, receipt }),
                 None => skipped.push(receipt),
             }
@@ -103,16 +119,29 @@ impl Link {
         acknowledge(self.devices.edge(), &self.member_context(), receipts).await
     }
 
+    /// Gives messages that the client was not sent to the other members. That counts as no attempt.
+    pub async fn release_shared(&self, receipts: Vec<Receipt>) -> Result<(), Refused> {
+        let context = self.member_context();
+        let releases = receipts.into_iter().map(|Receipt { topic, consumer_group, handle }| {
+            let change = ChangeInvisible {
+                topic,
+                consumer_group,
+                handle,
+                invisible_ms: Some(RELEASE_MS),
+                suspend: true,
+                lite_topic: None,
+            };
+            self.devices.edge().change_invisible(&context, change)
+        });
+        join_all(releases).await.into_iter().try_for_each(|released| released.map(drop))
+    }
+
     async fn poll(
         &self,
         context: &CallContext,
-        binding: &Binding,
+        mut groups: Vec<GroupName>,
         request: ReceiveRequest,
     ) -> Result<Received, Refused> {
-        let mut groups: Vec<GroupName> =
-            binding.streams.iter().filter_map(|it| GroupName::parse(&it.group).ok()).collect();
-        groups.sort_unstable();
-        groups.dedup();
         // The first group is asked first, and would otherwise starve the others.
         let first = rand::random_range(0..groups.len().max(1));
         groups.rotate_left(first);
@@ -125,67 +154,88 @@ impl Link {
     fn shared_message(
         &self,
         bindings: &Bindings,
-        filter: &str,
+        subscription: &Subscription,
         receipt: &Receipt,
         delivered: &Delivered,
     ) -> Option<StreamMessage> {
         let (stored, topic, stored_at) = (&delivered.message, receipt.topic.as_str(), delivered.stored_at);
         let message = device_message(topic, &stored.properties, stored.body_encoding, &stored.body);
-        let message = message.filter(|message| bindings.admits(topic, &message.subject, stored_at));
+        let message = message.filter(|message| bindings.admitted(topic, &message.subject, stored_at));
         self.devices.count_undeliverable(message.is_none().into());
-        let message = message.filter(|message| subjects::matches(filter, &message.subject))?;
-        // A consumer group starts at the oldest message of a topic that was bound after the share began.
-        let cluster = self.devices.edge().topology().cluster();
-        let group = cluster.as_ref().and_then(|cluster| cluster.group_by_id(receipt.handle.group));
-        let (queue, offset) = (receipt.handle.queue.get(), receipt.handle.offset.get());
-        let is_older = bindings.topics.get(topic)?.streams.iter().any(|stream| {
-            group.is_some_and(|group| group.name.as_str() == stream.group)
-                && stream.queue == queue
-                && offset < stream.first
-        });
+        let message = message
+            .filter(|message| subjects::matches(split_share(&subscription.filter).1, &message.subject))?;
         let age_ms = self.devices.edge().now().saturating_ms_since(stored_at);
-        (!is_older).then(|| StreamMessage::new(offset, stored_at, age_ms, message))
+        self.is_owed(bindings, subscription, delivered)
+            .then(|| StreamMessage::new(receipt.handle.offset.get(), stored_at, age_ms, message))
+    }
+
+    /// Whether the message's topic stored its subject at the time. A consumer group also gets the messages from before
+    /// a bind and from after an unbind.
+    fn is_owed(&self, bindings: &Bindings, subscription: &Subscription, delivered: &Delivered) -> bool {
+        let (Some(lease), topic) = (delivered.lease, delivered.message.topic.as_str()) else { return false };
+        let cluster = self.devices.edge().topology().cluster();
+        let group = cluster.as_ref().and_then(|cluster| cluster.group_by_id(lease.handle.group));
+        let (queue, offset) = ((lease.handle.topic_id, lease.handle.queue.get()), lease.handle.offset.get());
+        let is_its = |of: &Stream| {
+            (of.topic_id, of.queue) == queue && group.is_some_and(|group| group.name.as_str() == of.group)
+        };
+        let is_in_open = bindings
+            .topics
+            .get(topic)
+            .is_some_and(|binding| !binding.streams.iter().any(|of| is_its(of) && offset < of.first));
+        let mut closed =
+            bindings.closed.iter().filter(|of| is_its(&of.stream) && of.is_read_by_share(subscription));
+        (is_in_open || closed.any(|of| (of.stream.first..of.end).contains(&offset)))
+            && subject_of(topic, &delivered.message.properties)
+                .is_some_and(|subject| bindings.admitted(topic, &subject, delivered.stored_at))
     }
 
     /// Starts the consumer group of a share where that has not happened yet, and returns its name.
+    ///
+    /// The home is the last. Once it has the share, any further broker group has joined later, and all its messages are owed.
     pub(super) async fn open_share(&self, subscription: &Subscription) -> Result<String, Refused> {
         let name = share_group(&subscription.filter);
         let share = (
             subscription.share,
             name.ok_or_else(|| Refused::new(Code::BadRequest, "the filter is not shared"))?,
         );
-        if self.shares.lock().contains(&share) {
+        let (edge, bindings) = (self.devices.edge(), self.devices.known_bindings());
+        if self.shares.lock().get(&share) == Some(&bindings.version) {
             return Ok(share.1);
         }
-        let (edge, bindings) = (self.devices.edge(), self.devices.known_bindings());
-        let topics: Vec<String> =
-            bindings.topics_of(split_share(&subscription.filter).1).map(str::to_owned).collect();
         let context = CallContext::internal(CALL_TIMEOUT);
-        let cluster = edge.cluster(&context).await?;
-        let has_stream = |group: &&GroupName| {
-            bindings.streams().any(|stream| stream.group == group.as_str() && topics.contains(&stream.topic))
-        };
-        let open = Request::OpenShare(Share {
-            consumer_group: share.1.clone(),
-            number: share.0,
-            topics: topics.clone(),
-        });
-        let groups: Vec<&GroupName> = cluster.groups.keys().filter(has_stream).collect();
-        try_join_all(groups.into_iter().map(|group| edge.call_devices(group, &context, open.clone())))
+        let topics = bindings.topics_of(split_share(&subscription.filter).1).map(str::to_owned).collect();
+        let mut open = Share { consumer_group: share.1.clone(), number: share.0, topics, is_probe: false };
+        let elsewhere =
+            bindings.streams_of_share(subscription).into_iter().filter(|stream| !stream.is_in_home);
+        let groups: BTreeSet<GroupName> =
+            elsewhere.filter_map(|stream| GroupName::parse(&stream.group).ok()).collect();
+        if !groups.is_empty() {
+            let probe = Request::OpenShare(Share { is_probe: true, ..open.clone() });
+            if self.devices.call_home(&context, probe).await? == Reply::Done(false) {
+                open.topics.clear();
+            }
+            try_join_all(
+                groups
+                    .iter()
+                    .map(|group| edge.call_devices(group, &context, Request::OpenShare(open.clone()))),
+            )
             .await?;
+        }
+        self.devices.call_home(&context, Request::OpenShare(open)).await?;
         let mut shares = self.shares.lock();
-        shares.retain(|(_, name)| *name != share.1);
-        if shares.len() >= 2 * ledgermq_common::devices::SUBSCRIPTIONS_PER_SESSION_MAX {
+        shares.retain(|(_, name), _| *name != share.1);
+        if shares.len() >= 2 * SHARES_PER_SESSION_MAX {
             // Most are unsubscribed. One that is not is added again by its next poll.
             shares.pop_first();
         }
-        shares.insert(share.clone());
+        shares.insert(share.clone(), bindings.version);
         Ok(share.1)
     }
 
     pub(super) async fn leave_shares(&self) {
         let shares = std::mem::take(&mut *self.shares.lock());
-        for (_, name) in shares {
+        for (_, name) in shares.into_keys() {
             let context = self.member_context().by_this_node();
             self.devices.edge().terminate_client(&context, consumer_group(&name).ok()).await;
         }

@@ -31,7 +31,7 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(250);
 
 impl Devices {
     pub(super) async fn watch_home(self) {
-        let (mut answered, mut next_audit, mut users) = (Instant::now(), Instant::now(), None);
+        let (mut answered, mut next_audit) = (Instant::now(), Instant::now());
         loop {
             let began = Instant::now();
             let has_audit = began >= next_audit;
@@ -59,11 +59,17 @@ impl Devices {
                     sleep(PAUSE_AFTER_FAILURE).await;
                 }
             }
-            let guard = self.edge().guard();
-            if std::mem::replace(&mut users, guard.changed()) != users {
-                self.close_all(CloseReason::Unauthorized, |context| guard.has_revoked(context));
-            }
         }
+    }
+
+    /// Closes each connection when its credential ends.
+    pub(super) async fn watch_users(self) {
+        let guard = self.edge().guard();
+        guard
+            .at_each_change(|| {
+                self.close_all(CloseReason::Unauthorized, |context| guard.has_revoked(context))
+            })
+            .await;
     }
 
     async fn poll_home(&self, has_audit: bool) -> Result<Watched, Refused> {

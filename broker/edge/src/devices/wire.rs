@@ -2,8 +2,8 @@
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{
-    Binding, Bindings, DeviceMessage, InFlight, Owner, Progress, Qos, Source, Stream, Subscription,
-    SubscriptionOptions, TopicQueues,
+    Binding, Bindings, ClosedStream, DeviceMessage, InFlight, Owner, Progress, Qos, ScanPosition, Source,
+    Stream, Subscription, SubscriptionOptions, TopicQueues,
 };
 use ledgermq_proto::forward::device as pb;
 
@@ -61,7 +61,12 @@ pub fn read_message(message: pb::Message) -> DeviceMessage {
 }
 
 pub fn write_subscription(subscription: Subscription) -> pb::Subscription {
-    let Subscription { filter, options, starts, share } = subscription;
+    let Subscription { filter, options, starts, share, earlier, retained_as_of } = subscription;
+    let earlier = earlier.into_iter().map(|(options, starts)| Subscription {
+        options,
+        starts,
+        ..Subscription::default()
+    });
     let SubscriptionOptions { qos, no_local, retain_as_published, identifier } = options;
     pb::Subscription {
         filter,
@@ -71,14 +76,26 @@ pub fn write_subscription(subscription: Subscription) -> pb::Subscription {
         identifier,
         starts,
         share,
+        earlier: earlier.map(write_subscription).collect(),
+        retained_as_of,
     }
 }
 
 pub fn read_subscription(subscription: pb::Subscription) -> Subscription {
-    let pb::Subscription { filter, qos, no_local, retain_as_published, identifier, starts, share } =
-        subscription;
+    let pb::Subscription {
+        filter,
+        qos,
+        no_local,
+        retain_as_published,
+        identifier,
+        starts,
+        share,
+        earlier,
+        retained_as_of,
+    } = subscription;
+    let earlier = earlier.into_iter().map(read_subscription).map(|of| (of.options, of.starts)).collect();
     let options = SubscriptionOptions { qos: read_qos(qos), no_local, retain_as_published, identifier };
-    Subscription { filter, options, starts, share }
+    Subscription { filter, options, starts, share, earlier, retained_as_of }
 }
 
 pub fn write_progress(progress: Progress) -> pb::Progress {
@@ -96,7 +113,14 @@ pub fn write_progress(progress: Progress) -> pb::Progress {
             retained_subject,
         }
     });
-    pb::Progress { cursors: progress.cursors, in_flight: in_flight.collect(), skipped: progress.skipped }
+    pb::Progress {
+        cursors: progress.cursors,
+        in_flight: in_flight.collect(),
+        skipped: progress.skipped,
+        scan_as_of: progress.scan.as_of,
+        scan_filter: progress.scan.filter,
+        scan_after: progress.scan.after,
+    }
 }
 
 pub fn read_progress(progress: pb::Progress) -> Progress {
@@ -109,7 +133,16 @@ pub fn read_progress(progress: pb::Progress) -> Progress {
             None => Source::Stream { stream: delivery.stream, offset: delivery.offset },
         },
     });
-    Progress { cursors: progress.cursors, in_flight: in_flight.collect(), skipped: progress.skipped }
+    Progress {
+        cursors: progress.cursors,
+        in_flight: in_flight.collect(),
+        skipped: progress.skipped,
+        scan: ScanPosition {
+            as_of: progress.scan_as_of,
+            filter: progress.scan_filter,
+            after: progress.scan_after,
+        },
+    }
 }
 
 pub fn write_bindings(bindings: &Bindings) -> pb::Bindings {
@@ -121,19 +154,42 @@ pub fn write_bindings(bindings: &Bindings) -> pb::Bindings {
         let (bound_ms, streams) = (binding.bound_at.get(), binding.streams.iter().map(stream).collect());
         (topic.clone(), pb::Binding { bound_ms, publish_queues: binding.publish_queues, streams })
     });
-    pb::Bindings { version: bindings.version, last_stream: bindings.last_stream, topics: topics.collect() }
+    let closed = bindings.closed.iter().map(|closed| pb::ClosedStream {
+        topic: closed.stream.topic.clone(),
+        stream: Some(stream(&closed.stream)),
+        level: closed.level.clone(),
+        end: closed.end,
+        last_share: closed.last_share,
+    });
+    pb::Bindings {
+        version: bindings.version,
+        last_stream: bindings.last_stream,
+        topics: topics.collect(),
+        closed: closed.collect(),
+    }
 }
 
 pub fn read_bindings(bindings: pb::Bindings) -> Bindings {
     let topics = bindings.topics.into_iter().map(|(topic, binding)| {
-        let streams = binding.streams.into_iter().map(|stream| {
-            let pb::Stream { id, group, is_in_home, topic_id, queue, first } = stream;
-            Stream { id, topic: topic.clone(), group, is_in_home, topic_id, queue, first }
-        });
+        let streams = binding.streams.into_iter().map(|stream| read_stream(topic.clone(), stream));
         let (bound_at, streams) = (UnixMillis(binding.bound_ms), streams.collect());
         (topic, Binding { bound_at, publish_queues: binding.publish_queues, streams })
     });
-    Bindings { version: bindings.version, last_stream: bindings.last_stream, topics: topics.collect() }
+    let closed =
+        bindings.closed.into_iter().map(|pb::ClosedStream { topic, stream, level, end, last_share }| {
+            ClosedStream { stream: read_stream(topic, stream.unwrap_or_default()), level, end, last_share }
+        });
+    Bindings {
+        version: bindings.version,
+        last_stream: bindings.last_stream,
+        topics: topics.collect(),
+        closed: closed.collect(),
+    }
+}
+
+fn read_stream(topic: String, stream: pb::Stream) -> Stream {
+    let pb::Stream { id, group, is_in_home, topic_id, queue, first } = stream;
+    Stream { id, topic, group, is_in_home, topic_id, queue, first }
 }
 
 pub fn write_queues(queues: TopicQueues) -> pb::TopicQueues {

@@ -12,6 +12,8 @@ pub struct Counters {
     pub connections: AtomicU64,
     pub messages_in: AtomicU64,
     pub messages_rejected: AtomicU64,
+    /// Rejected, without a way to tell the publisher.
+    pub messages_dropped: AtomicU64,
     pub messages_out: AtomicU64,
     /// Larger than the Maximum Packet Size of their subscriber.
     pub messages_too_large: AtomicU64,
@@ -19,6 +21,7 @@ pub struct Counters {
     pub messages_undeliverable: AtomicU64,
     /// Removed by retention before a session read them.
     pub offsets_skipped: AtomicU64,
+    pub session_gaps: AtomicU64,
     pub catch_up_reads: AtomicU64,
     connects: Mutex<BTreeMap<Reason, u64>>,
     disconnects: Mutex<BTreeMap<Option<Reason>, u64>>,

@@ -4,25 +4,22 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use ledgermq_common::devices::{CLIENT_ID_BYTES_MAX, IN_FLIGHT_MAX, Offsets, SessionState, Stream, Will};
+use ledgermq_common::devices::{CLIENT_ID_BYTES_MAX, IN_FLIGHT_MAX, Will};
 use ledgermq_edge::devices::{self, Client, Connected, DeviceError};
 use ledgermq_edge::group_call::Code;
 use ledgermq_listener::ClientStream;
 use ledgermq_mqtt::{ConnAck, Connect, Packet, Property, Reason, Version};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Connection;
 use crate::limits::{CONNECT_BYTES_MAX, CONNECT_WITHIN, RECEIVE_MAXIMUM, TOPIC_ALIASES_MAX, WINDOW_OF_3_1_1};
+use crate::resume::{Backlog, backlog_of};
 use crate::translate::{Problem, message_of};
 use crate::transport::{Io, Transport};
-use crate::{Front, MqttConfig, reader, websocket};
+use crate::{Front, MqttConfig, websocket};
 
 const CONNECT_FIRST_BYTE: u8 = 0x10;
-/// How long a resumed session waits for the ends of its streams.
-const ENDS_WITHIN: Duration = Duration::from_secs(2);
 
 /// What CONNECT and CONNACK agreed on.
 #[derive(Debug)]
@@ -36,6 +33,8 @@ pub struct Terms {
     pub aliases_max: u16,
     /// Whether acknowledgements may have a Reason String.
     pub wants_reasons: bool,
+    /// Its subscriptions have No Local and Retain As Published, which MQTT 3.1.1 cannot ask for.
+    pub is_bridge: bool,
 }
 
 pub async fn accept(front: &Arc<Front>, mut stream: Box<ClientStream>) -> Option<Box<Connection>> {
@@ -59,12 +58,12 @@ pub async fn accept(front: &Arc<Front>, mut stream: Box<ClientStream>) -> Option
         Err(problem) => Err(problem),
     };
     match admitted {
-        Ok((terms, properties, connected)) => {
+        Ok((terms, properties, connected, backlog)) => {
             front.counters.count_connect(Reason::SUCCESS);
-            let backlog_ends = ends_of_streams(front, &connected.state).await;
-            let ack = ConnAck { session_present: connected.is_resumed, reason: Reason::SUCCESS, properties };
+            let session_present = connected.is_resumed && !backlog.has_gap;
+            let ack = ConnAck { session_present, reason: Reason::SUCCESS, properties };
             transport.send(&Packet::ConnAck(ack));
-            Some(Connection::new(front, transport, terms, connected, &backlog_ends))
+            Some(Connection::new(front, transport, terms, connected, &backlog))
         }
         Err(problem) => {
             front.counters.count_connect(problem.reason);
@@ -111,7 +110,7 @@ async fn admit(
     front: &Front,
     mut connect: Connect,
     peer: SocketAddr,
-) -> Result<(Terms, Vec<Property>, Connected), Problem> {
+) -> Result<(Terms, Vec<Property>, Connected, Backlog), Problem> {
     if front.devices.edge().drain().is_draining() {
         return Err(Problem::new(
             Reason::USE_ANOTHER_SERVER,
@@ -139,7 +138,7 @@ async fn admit(
         Problem::new(reason, refused.message)
     })?;
     let request = devices::Connect { clean_start: connect.clean_start, expiry_s: terms.expiry_s, will };
-    let connected = front.devices.connect(context, request).await.map_err(|error| match error {
+    let mut connected = front.devices.connect(context, request).await.map_err(|error| match error {
         DeviceError::Rejected(refused) => match refused.code {
             Code::BadRequest => Problem::new(Reason::CLIENT_IDENTIFIER_NOT_VALID, refused.message),
             Code::PreconditionFailed => Problem::new(Reason::SERVER_UNAVAILABLE, refused.message),
@@ -147,7 +146,10 @@ async fn admit(
         },
         other => Problem::new(Reason::SERVER_UNAVAILABLE, other),
     })?;
-    Ok((terms, properties, connected))
+    let backlog = backlog_of(front, &mut connected)
+        .await
+        .map_err(|error| Problem::new(Reason::SERVER_UNAVAILABLE, error))?;
+    Ok((terms, properties, connected, backlog))
 }
 
 /// Returns the terms, and the properties of CONNACK.
@@ -162,6 +164,7 @@ fn negotiate(config: &MqttConfig, connect: &Connect) -> Result<(Terms, Vec<Prope
         packet_bytes_max: usize::MAX,
         aliases_max: 0,
         wants_reasons: is_v5,
+        is_bridge: connect.is_bridge,
     };
     for property in &connect.properties {
         match *property {
@@ -223,18 +226,4 @@ fn will_of(will: ledgermq_mqtt::Will) -> Result<Will, Problem> {
         message: message_of(will.topic, will.payload, will.qos, will.retain, will.properties)?,
         delay_s,
     })
-}
-
-/// The ends of a resumed session's streams, before which messages of QoS 0 are skipped. A stream whose leader does
-/// not respond has no entry, and its messages are all delivered.
-async fn ends_of_streams(front: &Front, state: &SessionState) -> Offsets {
-    let bindings = Arc::clone(&front.devices.bindings().borrow());
-    let streams: Vec<&Stream> =
-        bindings.streams().filter(|stream| state.position(stream).is_some()).collect();
-    let mut reads = Vec::new();
-    for stream in &streams {
-        reads.push(timeout(ENDS_WITHIN, reader::end_of(&front.devices, stream)));
-    }
-    let ends = join_all(reads).await;
-    streams.iter().zip(ends).filter_map(|(stream, end)| Some((stream.id, end.ok()?.ok()?))).collect()
 }

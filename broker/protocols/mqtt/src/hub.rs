@@ -15,13 +15,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use ledgermq_common::devices::{Stream, StreamId, Subscription};
-use ledgermq_common::subjects::matches;
 use ledgermq_edge::devices::StreamMessage;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::filters::matching;
 use crate::limits::{RING_AGE_MAX, RINGS_BYTES_MAX};
 use crate::trie::Trie;
 
@@ -91,7 +91,7 @@ impl Hub {
     }
 
     /// Replaces the subscriptions of a connection, and the streams that they read. Returns the hub's copy of each
-    /// stream, and whether the caller must start its reader.
+    /// stream, and whether the caller must start its reader. The subscriptions are [sorted](crate::filters).
     pub fn subscribe(
         &mut self,
         id: u64,
@@ -101,8 +101,9 @@ impl Hub {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return Vec::new() };
         let own = || subscriptions.iter().filter(|subscription| !subscription.is_shared());
         let before = std::mem::replace(&mut subscriber.filters, own().map(|of| of.filter.clone()).collect());
-        let added: Vec<_> = own().filter(|of| !before.contains(&of.filter)).collect();
-        for filter in before.iter().filter(|filter| !subscriber.filters.contains(filter)) {
+        let mut removed: HashSet<&str> = before.iter().map(String::as_str).collect();
+        let added: Vec<_> = own().filter(|of| !removed.remove(of.filter.as_str())).collect();
+        for filter in removed {
             self.trie.remove(filter, id);
         }
         added.iter().for_each(|of| self.trie.insert(&of.filter, id));
@@ -151,7 +152,7 @@ impl Hub {
             if looked_at == SCAN_MAX || messages.len() == BATCH_MAX {
                 return Next::Messages { messages, resume: message.offset };
             }
-            if filters.iter().any(|filter| matches(filter, &message.message.subject)) {
+            if matching(filters, String::as_str, &message.message.subject).next().is_some() {
                 messages.push(Arc::clone(message));
             }
         }

@@ -12,6 +12,8 @@
 //! |---|---|
 //! | `transport`, `websocket` | the buffers of a socket, and WebSocket frames |
 //! | `handshake` | CONNECT and CONNACK |
+//! | `resume` | the backlog of a resumed session, and gaps in it |
+//! | `filters` | the order in which a connection keeps its filters |
 //! | `connection` | the task of a connection: its requests, its deliveries and its timers |
 //! | `window` | the deliveries that a client has not acknowledged |
 //! | `hub`, `trie`, `reader` | the recent messages of each stream, and the connections that want them |
@@ -20,10 +22,12 @@
 
 mod connection;
 mod counters;
+mod filters;
 mod handshake;
 mod hub;
 mod limits;
 mod reader;
+mod resume;
 mod translate;
 mod transport;
 mod trie;

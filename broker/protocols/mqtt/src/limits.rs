@@ -10,6 +10,8 @@ pub const CONNECT_BYTES_MAX: usize = 128 * 1024;
 pub const PACKET_WITHIN: Duration = Duration::from_secs(60);
 /// A connection is closed if its socket accepts no byte for this long.
 pub const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+/// What a socket holds unsent. With a buffer of megabytes, it would accept nothing for minutes from a slow reader.
+pub const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// For the last packets of a connection.
 pub const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 

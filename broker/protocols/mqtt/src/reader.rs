@@ -1,5 +1,6 @@
 //! The one reader that a node has for each stream with subscribers. It long-polls the leader and fills the ring.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,9 +20,9 @@ pub fn start(front: &Arc<Front>, stream: &Arc<Stream>) {
     tokio::spawn(async move { front.leaving.run_until_cancelled(run(&front, &stream)).await });
 }
 
-pub async fn end_of(devices: &Devices, stream: &Stream) -> Result<u64, Refused> {
+pub async fn range_of(devices: &Devices, stream: &Stream) -> Result<Range<u64>, Refused> {
     let read = Read { from: u64::MAX, filters: Vec::new(), messages_max: 1, wait: Duration::ZERO };
-    Ok(devices.read(stream, read).await?.end)
+    devices.read(stream, read).await.map(|page| page.first..page.end)
 }
 
 async fn run(front: &Front, stream: &Stream) {
@@ -29,9 +30,10 @@ async fn run(front: &Front, stream: &Stream) {
     while !front.hub.lock().close_if_unused(stream.id) {
         let reached = match position {
             Some(from) => read_page(front, stream, from).await,
-            None => {
-                end_of(&front.devices, stream).await.inspect(|end| front.hub.lock().open_at(stream.id, *end))
-            }
+            None => range_of(&front.devices, stream)
+                .await
+                .map(|range| range.end)
+                .inspect(|end| front.hub.lock().open_at(stream.id, *end)),
         };
         match reached {
             Ok(reached) => position = Some(reached),

@@ -38,10 +38,9 @@ impl Problem {
         Self { reason, text: refused.message }
     }
 
-    /// Clients may close the connection if a string has a control character.
     pub fn reason_string(&self) -> Property {
         Property::ReasonString(
-            self.text.chars().filter(|c| !c.is_control()).take(REASON_STRING_CHARS_MAX).collect(),
+            self.text.chars().filter(|c| !is_disallowed(*c)).take(REASON_STRING_CHARS_MAX).collect(),
         )
     }
 }
@@ -100,20 +99,54 @@ pub fn properties_of(stored: &StreamMessage) -> Vec<Property> {
     let message = &stored.message;
     let remaining_s = |at: Instant| {
         let remaining_ms = at.saturating_duration_since(Instant::now()).as_millis();
-        u32::try_from(remaining_ms.div_ceil(1000)).unwrap_or(u32::MAX)
+        u32::try_from(remaining_ms.div_ceil(1000))
+            .unwrap_or(u32::MAX)
+            .min(message.expiry_s.unwrap_or(u32::MAX))
     };
     let single = [
         message.is_utf8.then_some(Property::PayloadIsUtf8(true)),
         stored.expires_at.map(remaining_s).map(Property::MessageExpiry),
-        message.content_type.clone().map(Property::ContentType),
-        message.response_subject.clone().map(Property::ResponseTopic),
+        message.content_type.as_deref().map(escaped).map(Property::ContentType),
+        message.response_subject.as_deref().map(escaped).map(Property::ResponseTopic),
         message.correlation_data.clone().map(Property::CorrelationData),
     ];
     let user =
-        message.user_properties.iter().map(|(name, value)| Property::User(name.clone(), value.clone()));
+        message.user_properties.iter().map(|(name, value)| Property::User(escaped(name), escaped(value)));
     single.into_iter().flatten().chain(user).collect()
 }
 
 pub fn has_expired(stored: &StreamMessage) -> bool {
     stored.expires_at.is_some_and(|at| at <= Instant::now())
+}
+
+/// A client may treat a control character or a noncharacter as a malformed packet (MQTT 5, 1.5.4), and would get the
+/// same message after each reconnect.
+fn is_disallowed(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
+}
+
+/// Writes such characters as `\n` or `\u{1b}`, and cuts what no longer fits into a string of MQTT.
+pub fn escaped(text: &str) -> String {
+    if !text.contains(is_disallowed) {
+        return text.to_owned();
+    }
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if is_disallowed(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
+    }
+    while escaped.len() > usize::from(u16::MAX) {
+        escaped.pop();
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_text_has_no_disallowed_character_and_fits_into_a_string() {
+        assert_eq!(escaped("é\\ a\n\u{85}\u{fdd0}\u{1ffff}"), r"é\ a\n\u{85}\u{fdd0}\u{1ffff}");
+        assert_eq!(escaped(&"\n".repeat(65_535)).len(), 65_535);
+    }
 }

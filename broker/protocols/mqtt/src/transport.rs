@@ -16,7 +16,7 @@ use ledgermq_mqtt::{DecodeError, Packet, Version};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Instant, timeout};
 
-use crate::limits::{CLOSE_WITHIN, INBOUND_BYTES_GRANTED, INBOUND_BYTES_MAX};
+use crate::limits::{CLOSE_WITHIN, INBOUND_BYTES_GRANTED, INBOUND_BYTES_MAX, UNSENT_BYTES_MAX};
 use crate::websocket::{self, Frames};
 
 const READ_BYTES: usize = 32 * 1024;
@@ -54,6 +54,7 @@ pub enum Io {
 
 impl Transport {
     pub fn new(stream: Box<ClientStream>, is_websocket: bool, node_inbound_bytes: Arc<AtomicUsize>) -> Self {
+        stream.limit_unsent_bytes(UNSENT_BYTES_MAX);
         Self {
             stream,
             frames: is_websocket.then(Frames::default),

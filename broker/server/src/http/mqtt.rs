@@ -49,6 +49,16 @@ pub fn expose(counters: &Counters, out: &mut Exposition) {
             &counters.offsets_skipped,
         ),
         (
+            "ledgermq_mqtt_session_gaps_total",
+            "Times that a subscriber at QoS 1 or 2 was told that retention had overtaken it.",
+            &counters.session_gaps,
+        ),
+        (
+            "ledgermq_mqtt_messages_dropped_total",
+            "Rejected messages whose publishers could not be told, because they use MQTT 3.1.1 or QoS 0.",
+            &counters.messages_dropped,
+        ),
+        (
             "ledgermq_mqtt_catch_up_reads_total",
             "Reads from a leader for a session that is behind the recent messages of this node.",
             &counters.catch_up_reads,

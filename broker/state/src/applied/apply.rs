@@ -214,7 +214,9 @@ impl Applied {
             Command::PublishWills(command) => Ok(Answer::Device(self.publish_wills(&command, effects))),
             Command::ExpireDevices(command) => Ok(Answer::Device(self.expire_devices(command))),
             Command::BindTopic(command) => Ok(Answer::Device(self.bind_topic(&command))),
-            Command::UnbindTopic(command) => Ok(Answer::Device(self.unbind_topic(&command))),
+            Command::UnbindTopic(command) => self.unbind_topic(&command, effects).map(Answer::Device),
+            Command::SettleStreams(command) => Ok(Answer::Device(self.settle_streams(&command))),
+            Command::KeepForSessions(command) => Ok(Answer::Device(self.keep_for_sessions(command))),
             Command::EndDeviceSession(command) => Ok(Answer::Device(self.end_device_session(command))),
             Command::DeleteRetained(command) => Ok(Answer::Device(self.delete_retained(&command))),
             Command::OpenShare(command) => self.open_share(command, effects).map(Answer::Device),
@@ -231,7 +233,8 @@ impl Applied {
     /// Never down: what was written meanwhile stays.
     fn raise_feature_level(&mut self, command: RaiseFeatureLevel) -> Answer {
         if command.level > self.feature_level() {
-            self.scalars.feature_level = command.level;
+            let before = std::mem::replace(&mut self.scalars.feature_level, command.level);
+            self.lift_attempts_of_shares(before);
             self.dirty.insert(RecordKey::FeatureLevel(Alone));
         }
         Answer::FeatureLevel(self.feature_level())

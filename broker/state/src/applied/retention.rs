@@ -216,7 +216,9 @@ impl Applied {
     pub(crate) fn retention_of(&self, topic: TopicId, default_ms: u64) -> TopicRetention {
         match self.keeping.topics.get(&topic) {
             Some(&retention_ms) => TopicRetention { is_own: true, retention_ms },
-            None => TopicRetention { is_own: false, retention_ms: default_ms },
+            None => {
+                TopicRetention { is_own: false, retention_ms: self.retention_for_sessions(topic, default_ms) }
+            }
         }
     }
 

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{
-    Binding, Bindings, DeviceMessage, InFlight, NotStored, Offsets, Owner, Progress, Qos, SessionState,
-    Source, Stream, Subscription, SubscriptionOptions, TopicQueues, Will,
+    Binding, Bindings, ClosedStream, DeviceMessage, InFlight, NotStored, Offsets, Owner, Progress, Qos,
+    ScanPosition, SessionState, Source, Stream, Subscription, SubscriptionOptions, TopicQueues, Will,
 };
 
 use super::append::AppendedMessage;
 use super::message::{RECORD_HEADER_BYTES, ToRecord};
 use super::wire::{FieldReader, MalformedField, put_count};
 use super::{Body, CommandError, Kind, put_header};
-use crate::encoded::{Encoded, encoded_fields};
+use crate::encoded::{Encoded, encoded_fields, extended_fields};
 use crate::names::TopicId;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -89,6 +89,8 @@ pub struct ChangeSubscriptions {
     pub ends: Offsets,
     /// By which the streams were chosen. It matters only if `add` is not empty.
     pub bindings_version: u64,
+    /// The positions in `add` of the subscriptions that ask for the retained messages.
+    pub wants_retained: Vec<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,11 +116,13 @@ pub struct ConnectionEnd {
     pub publishes_will: bool,
     pub expiry_s: Option<u32>,
     pub progress: Option<Progress>,
+    /// If its node is lost: when the leader last heard of that node.
+    pub node_heard_at: Option<UnixMillis>,
 }
 
 impl ConnectionEnd {
     pub fn lost(epoch: u64) -> Self {
-        Self { epoch, publishes_will: true, expiry_s: None, progress: None }
+        Self { epoch, publishes_will: true, expiry_s: None, progress: None, node_heard_at: None }
     }
 }
 
@@ -154,6 +158,20 @@ pub struct BindTopic {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnbindTopic {
     pub topic: String,
+}
+
+/// Records the ends of closed streams in other broker groups, and removes the closed streams that nobody needs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SettleStreams {
+    pub ends: Offsets,
+    pub finished: Vec<ClosedStream>,
+}
+
+/// Replaces the times for which topics without a retention of their own keep messages for persistent sessions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeepForSessions {
+    /// By the name of the topic.
+    pub seconds: BTreeMap<String, u32>,
 }
 
 /// Starts the consumer group of a share at the ends of the topics, once for each number.
@@ -230,30 +248,34 @@ encoded_fields!(Connecting {
 encoded_fields!(Publishing { epoch, sequence, messages, items, not_stored, releases });
 encoded_fields!(PublishedItem { position, packet_id, retain });
 encoded_fields!(Wills { epochs, dropped });
-encoded_fields!(ChangeSubscriptions { epoch, sequence, add, remove, ends, bindings_version });
+extended_fields!(ChangeSubscriptions { epoch, sequence, add, remove, ends; bindings_version + { wants_retained }; });
 encoded_fields!(ReportProgress { sessions });
 encoded_fields!(SessionReport { epoch, sequence, progress });
 encoded_fields!(DisconnectDevices { ends });
-encoded_fields!(ConnectionEnd { epoch, publishes_will, expiry_s, progress });
+extended_fields!(ConnectionEnd { ; epoch + { node_heard_at }; publishes_will, expiry_s, progress });
 encoded_fields!(EndDeviceSession { epoch });
 encoded_fields!(ExpireDevices { max });
 encoded_fields!(DeleteRetained { subject });
 encoded_fields!(BindTopic { topic, home, parts, is_refresh });
 encoded_fields!(UnbindTopic { topic });
+encoded_fields!(SettleStreams { ends, finished });
+encoded_fields!(KeepForSessions { seconds });
 encoded_fields!(OpenShare { consumer_group, number, topics });
 encoded_fields!(CloseShare { consumer_group, number });
 
 encoded_fields!(Owner { node, run });
 encoded_fields!(Will { message, delay_s });
 encoded_fields!(SubscriptionOptions { qos, no_local, retain_as_published, identifier });
-encoded_fields!(Subscription { filter, options, starts, share });
+extended_fields!(Subscription { filter, options, starts; share + { earlier, retained_as_of }; });
 encoded_fields!(InFlight { packet_id, qos, is_received, source });
-encoded_fields!(Progress { cursors, in_flight, skipped });
+extended_fields!(Progress { cursors, in_flight; skipped + { scan }; });
+encoded_fields!(ScanPosition { as_of, filter, after });
 encoded_fields!(SessionState { subscriptions, progress, held_ids });
 encoded_fields!(TopicQueues { topic, group, topic_id, publish_queues, ends });
 encoded_fields!(Stream { id, topic, group, is_in_home, topic_id, queue, first });
 encoded_fields!(Binding { bound_at, publish_queues, streams });
-encoded_fields!(Bindings { version, last_stream, topics });
+encoded_fields!(ClosedStream { stream, level, end, last_share });
+extended_fields!(Bindings { ; version + { closed }; last_stream, topics });
 encoded_fields!(DeviceMessage {
     subject,
     payload,

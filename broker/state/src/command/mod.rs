@@ -75,8 +75,9 @@ pub use delivery::{
 pub use delivery_steps::{DeliverySteps, encode_delivery_steps};
 pub use devices::{
     BindTopic, ChangeSubscriptions, CloseShare, ConnectDevice, Connecting, ConnectionEnd, DeleteRetained,
-    DisconnectDevices, EndDeviceSession, ExpireDevices, OpenShare, PublishFromDevice, PublishWills,
-    PublishedItem, Publishing, ReportProgress, SessionReport, UnbindTopic, Wills, WithRecords, records_bytes,
+    DisconnectDevices, EndDeviceSession, ExpireDevices, KeepForSessions, OpenShare, PublishFromDevice,
+    PublishWills, PublishedItem, Publishing, ReportProgress, SessionReport, SettleStreams, UnbindTopic,
+    Wills, WithRecords, records_bytes,
 };
 pub use feature_level::RaiseFeatureLevel;
 pub use filters::SetFilters;
@@ -310,6 +311,8 @@ commands! {
     193 DeleteRetained(DeleteRetained) since DEVICE_SESSIONS,
     194 OpenShare(OpenShare) since DEVICE_SESSIONS,
     195 CloseShare(CloseShare) since DEVICE_SESSIONS,
+    196 SettleStreams(SettleStreams) since DEVICE_BACKLOGS,
+    197 KeepForSessions(KeepForSessions) since DEVICE_BACKLOGS,
     130 ChangeAccess(ChangeAccess) since ACCESS,
     131 NoteDeed(NoteDeed) since ACCESS,
     140 SetRoster(Roster) since ROSTERS,

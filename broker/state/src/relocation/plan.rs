@@ -218,7 +218,9 @@ impl BrokerState {
     /// The topics with messages, and the shortest retention with which one is relocated.
     fn planned_topics(&self, default_retention_ms: u64) -> (Vec<PlannedTopic>, u64) {
         let applied = self.applied_state();
-        let is_uniform = applied.keeping.topics.is_empty() && applied.configs.topics.is_empty();
+        let is_uniform = applied.keeping.topics.is_empty()
+            && applied.configs.topics.is_empty()
+            && applied.devices.retention.is_empty();
         if applied.feature_level() < features::COMPACTION
             || (is_uniform && applied.keeping.relocations.is_empty())
         {

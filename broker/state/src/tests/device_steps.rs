@@ -1,7 +1,8 @@
 //! The steps of devices in the random programs. They include what a replaced or confused leader would propose.
 
 use ledgermq_common::devices::{
-    DeviceMessage, InFlight, NEVER_EXPIRES, Owner, Progress, Qos, Source, SubscriptionOptions, Will,
+    DeviceMessage, InFlight, NEVER_EXPIRES, Owner, Progress, Qos, ScanPosition, Source, SubscriptionOptions,
+    Will,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -42,6 +43,9 @@ pub(super) enum DeviceStep {
     /// A topic, and whether it is only refreshed.
     Bind(u8, bool),
     Unbind(u8),
+    /// How many closed streams are finished.
+    Settle(usize),
+    Keep,
     /// A share's number, and whether it is opened or closed.
     Share(u64, bool),
 }
@@ -69,6 +73,8 @@ pub(super) fn device_step() -> impl Strategy<Value = DeviceStep> {
         1 => (0..SUBJECTS.len()).prop_map(DeviceStep::DeleteRetained),
         3 => (0u8..3, any::<bool>()).prop_map(|(topic, is_refresh)| DeviceStep::Bind(topic, is_refresh)),
         1 => (0u8..3).prop_map(DeviceStep::Unbind),
+        1 => (0usize..3).prop_map(DeviceStep::Settle),
+        1 => Just(DeviceStep::Keep),
         2 => (1u64..4, any::<bool>()).prop_map(|(number, opens)| DeviceStep::Share(number, opens)),
     ]
 }
@@ -140,14 +146,18 @@ pub(super) fn command(replica: &Replica, step: &DeviceStep) -> Bytes {
             );
         }
         DeviceStep::Subscribe(client, sequence, add, remove) => {
-            let options =
-                SubscriptionOptions { identifier: *sequence as u32, ..SubscriptionOptions::default() };
+            let options = SubscriptionOptions {
+                identifier: *sequence as u32,
+                qos: Qos::from_number(add.len() as u8 % 2).expect("a QoS"),
+                ..SubscriptionOptions::default()
+            };
             Command::ChangeSubscriptions(ChangeSubscriptions {
                 epoch: session(client).epoch,
                 sequence: sequence * replica.log.entries.len() as u64,
                 add: add.iter().map(|which| (FILTERS[*which].to_owned(), options)).collect(),
                 remove: remove.iter().map(|which| FILTERS[*which].to_owned()).collect(),
                 bindings_version: state.bindings().version,
+                wants_retained: vec![1],
                 ..ChangeSubscriptions::default()
             })
         }
@@ -162,13 +172,24 @@ pub(super) fn command(replica: &Replica, step: &DeviceStep) -> Bytes {
                 source,
             };
             let in_flight = (1..).zip(sources).map(delivery).collect();
-            let progress = Progress { cursors: [(stream, offset + 1)].into(), in_flight, skipped: offset };
+            let progress = Progress {
+                cursors: [(stream, offset + 1)].into(),
+                in_flight,
+                skipped: offset,
+                scan: ScanPosition { as_of: offset, ..ScanPosition::default() },
+            };
             let report = SessionReport { epoch: session(client).epoch, sequence: *sequence, progress };
             Command::ReportProgress(ReportProgress { sessions: vec![report] })
         }
         DeviceStep::Disconnect(client, publishes_will, expiry) => {
             let (epoch, expiry_s) = (session(client).epoch, expiry.map(|expiry| SECONDS[expiry]));
-            let end = ConnectionEnd { epoch, publishes_will: *publishes_will, expiry_s, progress: None };
+            let end = ConnectionEnd {
+                epoch,
+                publishes_will: *publishes_will,
+                expiry_s,
+                progress: None,
+                node_heard_at: expiry.map(|_| now),
+            };
             Command::DisconnectDevices(DisconnectDevices { ends: vec![end] })
         }
         DeviceStep::End(client) => {
@@ -180,6 +201,13 @@ pub(super) fn command(replica: &Replica, step: &DeviceStep) -> Bytes {
         }
         DeviceStep::Bind(topic, is_refresh) => binding(state, &format!("topic-{}", topic & 2), *is_refresh),
         DeviceStep::Unbind(topic) => Command::UnbindTopic(UnbindTopic { topic: format!("topic-{topic}") }),
+        DeviceStep::Settle(count) => {
+            let finished = state.bindings().closed.iter().take(*count).cloned().collect();
+            Command::SettleStreams(SettleStreams { finished, ..SettleStreams::default() })
+        }
+        DeviceStep::Keep => {
+            Command::KeepForSessions(KeepForSessions { seconds: state.retention_wanted_by_sessions() })
+        }
         DeviceStep::Share(number, opens) => {
             let (consumer_group, number) = ("group-2".to_owned(), *number);
             match opens {

@@ -41,7 +41,10 @@ struct Home {
 
 impl Home {
     fn new() -> Self {
-        let mut replica = Replica::in_memory();
+        Self::of(Replica::in_memory())
+    }
+
+    fn of(mut replica: Replica) -> Self {
         let topic = replica.topic(DEFAULT_TOPIC, 1);
         replica.propose(&binding(&replica.state, DEFAULT_TOPIC, false));
         Self { replica, topic, last_number: 0 }
@@ -351,4 +354,84 @@ fn a_share_ends_with_its_last_member_and_a_late_close_spares_its_successor() {
     assert_eq!(offsets(&home.replica.receive(group, home.topic, 10, 1_000)), [(0, 1)]);
     home.propose(Command::CloseShare(CloseShare { consumer_group: consumer_group.clone(), number: next }));
     assert!(home.replica.state.consumer_group(&consumer_group).is_none());
+}
+
+#[test]
+fn a_late_will_replaces_no_value_that_another_client_retained_after_its_node_was_last_heard() {
+    for (publisher, heard_ms, value) in [
+        ("new", Some(0), "online"),
+        ("new", Some(2), "offline"),
+        ("old", Some(0), "offline"),
+        ("new", None, "offline"),
+    ] {
+        let mut home = Home::new();
+        let will = Will { message: device_message("status", "offline", true), delay_s: 0 };
+        let old = home.connect("old", |it| it.will = Some(will));
+        let epoch = home.connect("new", |_| {}).epoch;
+        home.replica.pass_ms(1);
+        let online =
+            DeviceMessage { publisher: publisher.to_owned(), ..device_message("status", "online", true) };
+        home.publish((epoch, 1), &[(0, &online)], &[]);
+        let node_heard_at = heard_ms.map(|ms| UnixMillis(START + ms));
+        let ends = vec![ConnectionEnd { node_heard_at, ..ConnectionEnd::lost(old.epoch) }];
+        home.propose(Command::DisconnectDevices(DisconnectDevices { ends }));
+        assert_eq!(home.publish_will(&old), DeviceAnswer::WillsPublished(vec![0]));
+        assert_eq!(home.retained("status")[0].1, value, "{publisher}, {heard_ms:?}");
+    }
+}
+
+#[test]
+fn sessions_extend_only_the_default_retention_of_the_topics_that_they_read() {
+    let mut home = Home::new();
+    let topics = ["read", "unread", "own"].map(|name| {
+        let topic = home.replica.topic(name, 1);
+        home.propose(binding(&home.replica.state, name, false));
+        topic
+    });
+    home.replica
+        .propose(&Command::SetTopicRetention(SetTopicRetention { topic: topics[2], retention_ms: Some(5) }));
+    let epoch = home.connect("sensor", |_| {}).epoch;
+    home.subscribe(epoch, &["$share/a/read/#", "own"], &[]);
+    let retentions = |home: &mut Home, default_ms| {
+        let seconds = home.replica.state.retention_wanted_by_sessions();
+        home.propose(Command::KeepForSessions(KeepForSessions { seconds }));
+        topics.map(|topic| home.replica.state.topic_retention(topic, default_ms).retention_ms)
+    };
+    assert_eq!(retentions(&mut home, 1_000), [66_000, 1_000, 5]);
+    assert_eq!(retentions(&mut home, 0), [0, 0, 5]);
+    home.propose(Command::EndDeviceSession(EndDeviceSession { epoch }));
+    assert_eq!(retentions(&mut home, 1_000), [1_000, 1_000, 5]);
+}
+
+#[test]
+fn unlimited_attempts_more_subscriptions_and_closed_streams_begin_with_their_feature_level() {
+    let raise = |level| Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
+    let mut replica = Replica::at_first_level();
+    replica.propose(&raise(ledgermq_common::features::DEVICE_SESSIONS));
+    let mut home = Home::of(replica);
+    let (topic, epoch) = (home.replica.topic("plant", 1), home.connect("sensor", |_| {}).epoch);
+    let filters = Vec::from_iter((0..300).map(|number| number.to_string()));
+    let attempts =
+        |home: &Home, name| home.replica.state.consumer_group(name).expect("a share").settings.attempts_max;
+    let observe = |home: &mut Home, name: &'static str| {
+        home.propose(binding(&home.replica.state, "plant", false));
+        home.propose(Command::OpenShare(OpenShare {
+            consumer_group: name.to_owned(),
+            number: 1,
+            topics: vec!["plant".to_owned()],
+        }));
+        home.replica.send(topic, &[message(0, name)]);
+        home.propose(Command::UnbindTopic(UnbindTopic { topic: "plant".to_owned() }));
+        let made = home.subscribe(epoch, &Vec::from_iter(filters.iter().map(String::as_str)), &[]);
+        (attempts(home, name), made.len(), home.replica.state.bindings().closed.len())
+    };
+    assert_eq!(observe(&mut home, "old"), (17, 256, 0));
+    home.replica.propose(&raise(ledgermq_common::features::DEVICE_BACKLOGS));
+    assert_eq!(observe(&mut home, "new"), (i32::MAX as u32, 300, 1));
+    assert_eq!(attempts(&home, "old"), i32::MAX as u32);
+
+    assert_eq!([1, 2].map(|end| home.replica.state.has_share_finished("new", topic, 0, end)), [true, false]);
+    let group = home.replica.state.consumer_group("new").expect("a share").id;
+    home.replica.receive(group, topic, 10, 1_000);
+    assert!(!home.replica.state.has_share_finished("new", topic, 0, 2), "the message is not acknowledged");
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::Subscription;
 use crate::clock::UnixMillis;
-use crate::subjects::{DEFAULT_TOPIC, first_level, is_wildcard};
+use crate::subjects::{DEFAULT_TOPIC, first_level, is_wildcard, split_share};
 
 /// The home numbers the streams, and never reuses a number.
 pub type StreamId = u32;
@@ -53,6 +54,33 @@ pub struct Bindings {
     pub last_stream: StreamId,
     /// By the name of the topic. The default topic is among them from the first connection on.
     pub topics: BTreeMap<String, Binding>,
+    pub closed: Vec<ClosedStream>,
+}
+
+/// A stream that stored the subjects of one first level until a topic was bound or unbound.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ClosedStream {
+    pub stream: Stream,
+    pub level: String,
+    /// [`Self::END_UNKNOWN`] until the home has asked the stream's broker group.
+    pub end: u64,
+    /// Shares with a higher number began later.
+    pub last_share: u64,
+}
+
+impl ClosedStream {
+    pub const END_UNKNOWN: u64 = u64::MAX;
+
+    /// Otherwise it is a stream of the default topic, which stays open for the other levels.
+    pub fn is_unbound(&self) -> bool {
+        self.stream.topic != DEFAULT_TOPIC
+    }
+
+    pub fn is_read_by_share(&self, of: &Subscription) -> bool {
+        let first = first_level(split_share(&of.filter).1);
+        (1..=self.last_share).contains(&of.share)
+            && (first == self.level || (is_wildcard(first) && self.is_unbound()))
+    }
 }
 
 impl Bindings {
@@ -60,8 +88,36 @@ impl Bindings {
         self.topics.values().flat_map(|binding| &binding.streams)
     }
 
+    /// Those of the bound topics, and those of unbound topics that sessions have not finished.
+    pub fn readable(&self) -> impl Iterator<Item = &Stream> {
+        self.streams().chain(self.unbound().map(|closed| &closed.stream))
+    }
+
     pub fn stream(&self, id: StreamId) -> Option<&Stream> {
-        self.streams().find(|stream| stream.id == id)
+        self.readable().find(|stream| stream.id == id)
+    }
+
+    /// The end of a stream whose topic is unbound.
+    pub fn closed_at(&self, id: StreamId) -> Option<u64> {
+        self.unbound().find(|closed| closed.stream.id == id).map(|closed| closed.end)
+    }
+
+    fn unbound(&self) -> impl Iterator<Item = &ClosedStream> {
+        self.closed.iter().filter(|closed| closed.is_unbound())
+    }
+
+    /// The open and the closed streams that a shared subscription reads.
+    pub fn streams_of_share<'a>(&'a self, of: &'a Subscription) -> Vec<&'a Stream> {
+        let open = self.topics_of(split_share(&of.filter).1).flat_map(|topic| &self.topics[topic].streams);
+        open.chain(
+            self.closed.iter().filter(|closed| closed.is_read_by_share(of)).map(|closed| &closed.stream),
+        )
+        .collect()
+    }
+
+    /// [`Self::admits`] for a message within the offsets of a stream, whose topic may be unbound by now.
+    pub fn admitted(&self, topic: &str, subject: &str, stored_at: UnixMillis) -> bool {
+        first_level(subject) == topic || self.admits(topic, subject, stored_at)
     }
 
     /// The topic that stores a subject. For a filter that begins with a wildcard it is the default topic.

@@ -6,6 +6,7 @@
 //! | epoch | the log index of the entry that accepted a connection; requests with an older epoch change nothing |
 //! | binding | a topic that stores the [subjects](crate::subjects) whose first level is its name |
 //! | stream | one queue of a bound topic in one broker group |
+//! | closed stream | a stream that stopped storing some subjects at a bind or an unbind, and is still owed up to there |
 //! | cursor | the first offset of a stream that a session has not been sent |
 
 mod bindings;
@@ -13,12 +14,18 @@ mod message;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::bindings::{Binding, Bindings, Stream, StreamId, TopicQueues};
+pub use self::bindings::{Binding, Bindings, ClosedStream, Stream, StreamId, TopicQueues};
 pub use self::message::{DeviceMessage, is_marked_retained, subject_level, subject_of};
 use crate::subjects;
 
 pub const CLIENT_ID_BYTES_MAX: usize = 256;
-pub const SUBSCRIPTIONS_PER_SESSION_MAX: usize = 256;
+pub const SUBSCRIPTIONS_PER_SESSION_MAX: usize = 4096;
+/// The estimated memory of one session's subscriptions.
+pub const SUBSCRIPTIONS_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Each is a long poll.
+pub const SHARES_PER_SESSION_MAX: usize = 256;
+/// Of one request to a leader.
+pub const FILTERS_PER_REQUEST_MAX: usize = 256;
 /// Deliveries that one session has not acknowledged.
 pub const IN_FLIGHT_MAX: usize = 128;
 /// Messages, and releases, of one publish request.
@@ -30,6 +37,7 @@ pub const RETAINED_MAX: usize = 1_000_000;
 /// Memory of each replica of the home.
 pub const RETAINED_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const STREAMS_MAX: usize = 256;
+pub const CLOSED_STREAMS_MAX: usize = 2 * STREAMS_MAX;
 pub const SHARES_MAX: usize = 10_000;
 /// The expiry interval of a session that never expires.
 pub const NEVER_EXPIRES: u32 = u32::MAX;
@@ -87,9 +95,38 @@ pub struct Subscription {
     pub starts: Offsets,
     /// The number of its share, or 0. A share that has lost its last member starts again with a higher number.
     pub share: u64,
+    /// The options that a later SUBSCRIBE replaced, oldest first, each with the ends of the streams at that time.
+    pub earlier: Vec<(SubscriptionOptions, Offsets)>,
+    /// It was owed the retained messages that were stored up to this log index; 0 if it asked for none.
+    pub retained_as_of: u64,
 }
 
 impl Subscription {
+    /// The options that were in force when a message was stored. The identifier is always the newest, because clients
+    /// find their handler by it.
+    pub fn options_at(&self, stream: StreamId, offset: u64) -> SubscriptionOptions {
+        let earlier =
+            self.earlier.iter().find(|(_, ends)| ends.get(&stream).is_some_and(|end| offset < *end));
+        earlier.map_or(self.options, |(options, _)| SubscriptionOptions {
+            identifier: self.options.identifier,
+            ..*options
+        })
+    }
+
+    /// Whether it may be owed messages that must not be lost.
+    pub fn is_reliable(&self) -> bool {
+        self.earlier
+            .iter()
+            .map(|(options, _)| options)
+            .chain([&self.options])
+            .any(|of| of.qos != Qos::AtMostOnce)
+    }
+
+    /// Whether such a message may be below this offset.
+    pub fn relies_on(&self, stream: &Stream, below: u64) -> bool {
+        self.is_reliable() && self.start(stream).is_some_and(|start| start < below)
+    }
+
     pub fn is_shared(&self) -> bool {
         subjects::split_share(&self.filter).0.is_some()
     }
@@ -127,6 +164,17 @@ pub struct Progress {
     pub in_flight: Vec<InFlight>,
     /// Offsets that retention removed before the session read them, since it began.
     pub skipped: u64,
+    pub scan: ScanPosition,
+}
+
+/// How far a session's retained messages have been sent. They are sent in the order of these fields.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct ScanPosition {
+    /// [`Subscription::retained_as_of`].
+    pub as_of: u64,
+    pub filter: String,
+    /// The last subject that was sent or skipped.
+    pub after: String,
 }
 
 /// What a connection resumes.
@@ -140,6 +188,15 @@ pub struct SessionState {
 }
 
 impl SessionState {
+    /// The first offset of the stream that the session may have to read, for the first time or again.
+    pub fn oldest_needed(&self, of: &Stream) -> Option<u64> {
+        let unreceived = self.progress.in_flight.iter().filter_map(|delivery| match delivery.source {
+            Source::Stream { stream, offset } if stream == of.id && !delivery.is_received => Some(offset),
+            _ => None,
+        });
+        unreceived.chain(self.position(of)).min()
+    }
+
     /// The offset from which the session reads the stream; `None` if no subscription reads it.
     pub fn position(&self, stream: &Stream) -> Option<u64> {
         let start = self.subscriptions.iter().filter_map(|subscription| subscription.start(stream)).min()?;

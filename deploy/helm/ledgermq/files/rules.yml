@@ -141,6 +141,30 @@ groups:
           summary: "node {{ $labels.node_id }} kept consumers that disconnected after an outage in their groups"
           description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/rocketmq-4.md"
 
+      - alert: LedgerMQMqttSessionGaps
+        expr: increase(ledgermq_mqtt_session_gaps_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "retention overtook MQTT sessions on {{ $labels.instance }}"
+          description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/mqtt.md"
+
+      - alert: LedgerMQMqttShareGaps
+        expr: delta(ledgermq_expired_unread_messages{consumer_group=~"mqtt-.+"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "retention overtook the MQTT share {{ $labels.consumer_group }}"
+          description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/mqtt.md"
+
+      - alert: LedgerMQMqttMessagesDropped
+        expr: increase(ledgermq_mqtt_messages_dropped_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} drops messages of MQTT clients"
+          description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/mqtt.md"
+
       - alert: LedgerMQMessagesUnreadable
         expr: increase(ledgermq_unreadable_messages_total[5m]) > 0
         labels:

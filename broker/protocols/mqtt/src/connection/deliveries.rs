@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::devices::{Progress, Source, SubscriptionOptions};
-use ledgermq_common::subjects::matches;
 use ledgermq_edge::devices::{Read, StreamMessage};
 use ledgermq_edge::group_call::Refused;
 use ledgermq_mqtt::{Ack, Packet, Property, Publish, Qos, Reason, Version};
@@ -16,8 +15,9 @@ use tokio::time::sleep;
 use super::Connection;
 use crate::Front;
 use crate::counters::add;
+use crate::filters::matching;
 use crate::limits::{DELIVERY_BYTES_MAX, RETRY_PAUSE};
-use crate::translate::{Problem, has_expired, properties_of};
+use crate::translate::{Problem, escaped, has_expired, properties_of};
 use crate::window::Origin;
 
 /// Longer topic names get no alias, which bounds the memory of the table.
@@ -71,7 +71,8 @@ impl Connection {
             return false;
         }
         self.deliver_shared();
-        self.deliver_retained() && self.deliver_streams()
+        self.deliver_retained()
+            && (self.deliver_streams() || !(self.retained.is_done() || self.streams.has_backlog()))
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -79,7 +80,8 @@ impl Connection {
     }
 
     fn can_write(&self) -> bool {
-        !self.deliveries.is_waiting
+        self.end.is_none()
+            && !self.deliveries.is_waiting
             && !self.transport.is_write_closed()
             && self.transport.unwritten_bytes() + self.window.held_bytes() < DELIVERY_BYTES_MAX
     }
@@ -87,8 +89,13 @@ impl Connection {
     /// Sends a message of the session, or skips it if the client must not get it. Returns `false` if it has to be
     /// offered again later.
     pub(super) fn offer(&mut self, stored: &StreamMessage, selection: &Selection, source: Source) -> bool {
-        if has_expired(stored) || !self.link.may_receive(&stored.message.subject) {
-            return true;
+        match self.link.may_receive(&stored.message.subject, &source) {
+            Ok(true) if !has_expired(stored) => {}
+            Ok(_) => return true,
+            Err(error) => {
+                self.fail(error);
+                return false;
+            }
         }
         if !self.has_room() {
             return false;
@@ -117,7 +124,7 @@ impl Connection {
     pub(super) fn publish_of(&mut self, stored: &StreamMessage, selection: &Selection) -> Option<Publish> {
         let version = self.transport.version;
         let mut publish = Publish {
-            topic: stored.message.subject.clone(),
+            topic: escaped(&stored.message.subject),
             payload: stored.message.payload.clone(),
             qos: selection.qos,
             retain: selection.retain,
@@ -220,9 +227,17 @@ impl Connection {
                 continue;
             };
             let (front, source) = (Arc::clone(&self.front), source.clone());
+            let as_of = match &source {
+                Source::Retained { subject } => {
+                    matching(&self.subscriptions, |of| &of.filter, subject).map(|of| of.retained_as_of).max()
+                }
+                Source::Stream { .. } => None,
+            };
+            // A subscription from an earlier feature level does not say.
+            let as_of = as_of.filter(|as_of| *as_of > 0).unwrap_or(u64::MAX);
             self.deliveries.is_waiting = true;
             self.spawn(
-                until_read(move || read_again(Arc::clone(&front), source.clone())),
+                until_read(move || read_again(Arc::clone(&front), source.clone(), as_of)),
                 move |connection, stored| {
                     connection.deliveries.is_waiting = false;
                     connection.send_again(packet_id, stored);
@@ -234,15 +249,21 @@ impl Connection {
     fn send_again(&mut self, packet_id: u16, stored: Option<StreamMessage>) {
         // The client may have acknowledged it meanwhile.
         let Some(flight) = self.window.get(packet_id).filter(|flight| !flight.is_sent) else { return };
-        let (qos, is_retained) =
-            (flight.qos, matches!(flight.origin, Origin::Session(Source::Retained { .. })));
+        let Origin::Session(source) = &flight.origin else { return };
+        let (qos, source) = (flight.qos, source.clone());
+        let is_allowed =
+            match stored.as_ref().map_or(Ok(false), |of| self.link.may_receive(&of.message.subject, &source))
+            {
+                Ok(is_allowed) => is_allowed,
+                Err(error) => return self.fail(error),
+            };
         flight.is_sent = true;
-        let stored = stored.filter(|stored| self.link.may_receive(&stored.message.subject));
-        let publish = stored.and_then(|stored| {
-            let mut selection = Selection { retain: is_retained, ..Selection::default() };
-            let matching =
-                self.subscriptions.iter().filter(|of| matches(&of.filter, &stored.message.subject));
-            matching.for_each(|subscription| selection.add(&subscription.options, &stored));
+        let publish = stored.filter(|_| is_allowed).and_then(|stored| {
+            let mut selection =
+                Selection { retain: matches!(source, Source::Retained { .. }), ..Selection::default() };
+            for subscription in matching(&self.subscriptions, |of| &of.filter, &stored.message.subject) {
+                selection.add(&subscription.options, &stored);
+            }
             self.publish_of(&stored, &Selection { qos, ..selection })
         });
         match publish {
@@ -260,6 +281,7 @@ impl Connection {
             cursors: self.streams.cursors(),
             in_flight: self.window.of_session(),
             skipped: self.streams.skipped,
+            scan: self.retained.position(),
         }
     }
 
@@ -269,7 +291,7 @@ impl Connection {
         }
         let is_refreshed = std::mem::take(&mut self.deliveries.refreshes_cursors) && self.streams.has_moved;
         let is_unreported = std::mem::take(&mut self.deliveries.is_unreported) || is_refreshed;
-        if is_unreported {
+        if is_unreported && !self.is_gap_untold {
             self.streams.has_moved = false;
             self.link.report(self.progress());
         }
@@ -304,8 +326,9 @@ pub(super) async fn until_read<T, F: Future<Output = Result<T, Refused>>>(read: 
     }
 }
 
-/// Returns `None` if the message no longer exists.
-async fn read_again(front: Arc<Front>, source: Source) -> Result<Option<StreamMessage>, Refused> {
+/// Returns `None` if the message no longer exists. A retained value from after `as_of` is another message, which
+/// arrives through its stream.
+async fn read_again(front: Arc<Front>, source: Source, as_of: u64) -> Result<Option<StreamMessage>, Refused> {
     match source {
         Source::Stream { stream, offset } => {
             let Some(stream) = front.devices.bindings().borrow().stream(stream).cloned() else {
@@ -316,7 +339,7 @@ async fn read_again(front: Arc<Front>, source: Source) -> Result<Option<StreamMe
             Ok(page.messages.into_iter().find(|stored| stored.offset == offset))
         }
         Source::Retained { subject } => {
-            let page = front.devices.retained(&subject, "", u64::MAX).await?;
+            let page = front.devices.retained(&subject, "", as_of).await?;
             Ok(page.messages.into_iter().next())
         }
     }

@@ -30,7 +30,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use ledgermq_common::devices::{Bindings, Offsets, Subscription};
+use ledgermq_common::devices::{Bindings, Subscription};
 use ledgermq_edge::devices::{Connected, DeviceError, Disconnect, Link};
 use ledgermq_edge::sessions::{Channel, Event, Sink};
 use ledgermq_mqtt::{Notice, Packet, Property, Reason, Version};
@@ -40,6 +40,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::Front;
 use crate::handshake::Terms;
 use crate::limits::{CLOSE_WITHIN, PACKET_WITHIN, RESPONSE_BYTES_MAX, WRITE_STALL_MAX};
+use crate::resume::Backlog;
 use crate::translate::Problem;
 use crate::transport::{Io, Transport};
 use crate::window::Window;
@@ -61,6 +62,7 @@ pub struct Connection {
     jobs: FuturesUnordered<BoxFuture<'static, Completion>>,
     /// The hub has a message for this connection.
     wake: Arc<Notify>,
+    /// [Sorted](crate::filters).
     subscriptions: Vec<Subscription>,
     window: Window,
     requests: requests::Requests,
@@ -72,6 +74,8 @@ pub struct Connection {
     heard_at: Instant,
     refresh_at: Instant,
     end: Option<End>,
+    /// CONNACK reports a gap, and may not have arrived. The progress stays before the gap until the client is heard.
+    is_gap_untold: bool,
     /// Lists the connection among the clients of this node.
     _channel: Channel,
 }
@@ -98,9 +102,10 @@ impl Connection {
         transport: Transport,
         terms: Terms,
         connected: Connected,
-        backlog_ends: &Offsets,
+        backlog: &Backlog,
     ) -> Box<Self> {
         let Connected { link, state, .. } = connected;
+        let retained = retained::Retained::resumed(&state.subscriptions, &state.progress.scan);
         let now = Instant::now();
         let mut connection = Box::new(Self {
             _channel: front.devices.edge().open_channel(link.context(), NoEvents),
@@ -115,18 +120,19 @@ impl Connection {
             requests: requests::Requests::default(),
             deliveries: deliveries::Deliveries::default(),
             streams: streams::Streams::new(state.progress.skipped),
-            retained: retained::Retained::default(),
+            retained,
             shares: shares::Shares::default(),
             heard_at: now,
             refresh_at: now + CURSOR_REFRESH,
             end: None,
+            is_gap_untold: backlog.has_gap,
         });
         connection.watch_for_close();
         // Before the streams are read, so that no change is missed.
         let mut bindings = front.devices.bindings();
         bindings.mark_unchanged();
         connection.watch_bindings(bindings);
-        connection.resume_streams(&state.progress.cursors, backlog_ends);
+        connection.resume_streams(&state.progress.cursors, &backlog.ends);
         connection
     }
 
@@ -165,7 +171,7 @@ impl Connection {
 
     pub async fn close(mut self: Box<Self>, end: End) {
         self.jobs.clear();
-        let progress = self.is_persistent().then(|| self.progress());
+        let progress = (self.is_persistent() && !self.is_gap_untold).then(|| self.progress());
         let (reason, publishes_will, expiry_s) = match &end {
             End::Lost => (None, true, None),
             &End::ByClient { publishes_will, expiry_s } => {
@@ -252,6 +258,7 @@ impl Connection {
     }
 
     fn handle(&mut self, packet: Packet) -> Result<(), Problem> {
+        self.deliveries.is_unreported |= std::mem::take(&mut self.is_gap_untold);
         match packet {
             Packet::Publish(publish) => self.requests.publish(publish)?,
             Packet::PubRel(ack) => self.requests.release(ack.packet_id),
@@ -334,7 +341,8 @@ impl Connection {
     }
 
     fn next_deadline(&self) -> Instant {
-        let pages = [self.streams.oldest_page_expires(), self.retained.page_expires()];
+        let pages =
+            [self.streams.oldest_page_expires(), self.retained.page_expires(), self.shares.release_at()];
         self.timeouts(self.reads()).into_iter().chain(pages).flatten().fold(self.refresh_at, Instant::min)
     }
 
@@ -354,6 +362,7 @@ impl Connection {
         }
         self.streams.drop_expired_pages(now);
         self.retained.drop_expired_page(now);
+        self.release_unsent(now);
         if now >= self.refresh_at {
             self.refresh_at = now + CURSOR_REFRESH;
             self.deliveries.refreshes_cursors = true;

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use hashbrown::HashSet;
-use ledgermq_common::devices::{PUBLISH_MESSAGES_MAX, SUBSCRIPTIONS_PER_SESSION_MAX, SubscriptionOptions};
+use ledgermq_common::devices::{PUBLISH_MESSAGES_MAX, Subscription, SubscriptionOptions};
 use ledgermq_common::subjects::{check_filter, split_share};
-use ledgermq_edge::devices::{self, DeviceError, Subscribed};
+use ledgermq_edge::devices::{self, DeviceError, Rejection};
 use ledgermq_edge::group_call::Refused;
 use ledgermq_mqtt::{
     Ack, Filter, Packet, Property, Publish, Qos, Reason, RetainHandling, SubAck, Subscribe, Unsubscribe,
@@ -36,6 +36,8 @@ pub struct Requests {
     pub is_subscribing: bool,
     /// The client's topic aliases.
     aliases: Vec<(u16, String)>,
+    /// Only the first dropped message of a connection is logged.
+    has_dropped: bool,
 }
 
 enum Request {
@@ -194,12 +196,12 @@ impl Connection {
     fn on_published(
         &mut self,
         responses: Vec<Response>,
-        results: Vec<Result<(), Refused>>,
+        results: Vec<Result<(), Rejection>>,
     ) -> Result<(), Problem> {
         let stored = results.iter().filter(|result| result.is_ok()).count();
         add(&self.front.counters.messages_in, stored as u64);
         add(&self.front.counters.messages_rejected, (results.len() - stored) as u64);
-        let mut results = results.into_iter();
+        let (mut results, mut outcome) = (results.into_iter(), Ok(()));
         for response in responses {
             let (qos, packet_id) = match response {
                 Response::Publish(qos, packet_id) => (qos, packet_id),
@@ -208,13 +210,22 @@ impl Connection {
                     continue;
                 }
             };
-            let ack = match results.next().ok_or_else(missing_result)?.map_err(Problem::of_refusal) {
+            let ack = match results.next().ok_or_else(missing_result)? {
                 Ok(()) => Ack::new(packet_id),
-                // Only by closing can these clients be told that the message was not stored.
-                Err(problem) if qos == Qos::AtMostOnce || self.transport.version == Version::V3_1_1 => {
-                    return Err(problem);
+                Err(rejection) if qos != Qos::AtMostOnce && self.transport.version == Version::V5 => {
+                    let problem = Problem::of_refusal(rejection.refused);
+                    Ack { packet_id, reason: problem.reason, properties: self.explain(&problem) }
                 }
-                Err(problem) => Ack { packet_id, reason: problem.reason, properties: self.explain(&problem) },
+                // The client would send it again after every reconnect (MQTT 3.1.1, 3.3.5).
+                Err(Rejection { refused, is_final: true }) => {
+                    self.count_dropped(&refused);
+                    Ack::new(packet_id)
+                }
+                // Closing makes the client retry. The stored messages are still acknowledged, or it would repeat them too.
+                Err(rejection) => {
+                    outcome = outcome.and(Err(Problem::of_refusal(rejection.refused)));
+                    continue;
+                }
             };
             match qos {
                 Qos::AtMostOnce => {}
@@ -222,7 +233,14 @@ impl Connection {
                 Qos::ExactlyOnce => self.respond(Packet::PubRec(ack)),
             }
         }
-        Ok(())
+        outcome
+    }
+
+    fn count_dropped(&mut self, refused: &Refused) {
+        add(&self.front.counters.messages_dropped, 1);
+        if !std::mem::replace(&mut self.requests.has_dropped, true) {
+            tracing::warn!(client_id = self.terms.client_id, %refused, "dropped a message of an MQTT client");
+        }
     }
 
     fn start_subscribe(&mut self, subscribe: Subscribe) {
@@ -234,24 +252,30 @@ impl Connection {
         let mut wanted = Vec::new();
         let check = |filter: Filter| {
             check_filter(&filter.text).map_err(|error| Problem::new(Reason::TOPIC_FILTER_INVALID, error))?;
-            if wanted.len() >= SUBSCRIPTIONS_PER_SESSION_MAX {
-                let text = format!("a session has at most {SUBSCRIPTIONS_PER_SESSION_MAX} subscriptions");
-                return Err(Problem::new(Reason::QUOTA_EXCEEDED, text));
-            }
             let Filter { text, qos, no_local, retain_as_published, retain_handling } = filter;
-            wanted.push((text, SubscriptionOptions { qos, no_local, retain_as_published, identifier }));
-            Ok(retain_handling)
+            let (is_shared, is_bridge) = (split_share(&text).0.is_some(), self.terms.is_bridge);
+            let options = SubscriptionOptions {
+                qos,
+                no_local: no_local || (is_bridge && !is_shared),
+                retain_as_published: retain_as_published || is_bridge,
+                identifier,
+            };
+            let is_new = || self.subscriptions.iter().all(|known| known.filter != text);
+            let sends_retained = !is_shared
+                && (retain_handling == RetainHandling::Always
+                    || (retain_handling == RetainHandling::IfNew && is_new()));
+            wanted.push(Subscription {
+                filter: text,
+                options,
+                retained_as_of: sends_retained.into(),
+                ..Subscription::default()
+            });
+            Ok(sends_retained)
         };
         let checked: Vec<_> = filters.into_iter().map(check).collect();
         self.requests.is_subscribing = true;
         let link = Arc::clone(&self.link);
-        let call = async move {
-            if wanted.is_empty() {
-                return Ok(Subscribed { results: Vec::new(), as_of: 0 });
-            }
-            link.subscribe(wanted).await
-        };
-        self.call(call, move |connection, subscribed| {
+        self.call(async move { link.subscribe(wanted).await }, move |connection, subscribed| {
             connection.on_subscribed(packet_id, checked, subscribed)
         });
     }
@@ -259,20 +283,20 @@ impl Connection {
     fn on_subscribed(
         &mut self,
         packet_id: u16,
-        checked: Vec<Result<RetainHandling, Problem>>,
-        subscribed: Subscribed,
+        checked: Vec<Result<bool, Problem>>,
+        subscribed: Vec<Result<Subscription, Refused>>,
     ) -> Result<(), Problem> {
         let mut ack = SubAck { packet_id, ..SubAck::default() };
-        let mut results = subscribed.results.into_iter();
+        let mut results = subscribed.into_iter();
         for check in checked {
             let granted = match check {
-                Ok(handling) => {
+                Ok(sends_retained) => {
                     let result = results.next().ok_or_else(missing_result)?;
-                    result.map(|subscription| (subscription, handling)).map_err(Problem::of_refusal)
+                    result.map(|subscription| (subscription, sends_retained)).map_err(Problem::of_refusal)
                 }
                 Err(problem) => Err(problem),
             };
-            let (subscription, handling) = match granted {
+            let (subscription, sends_retained) = match granted {
                 Ok(granted) => granted,
                 Err(problem) => {
                     let is_v5 = self.transport.version == Version::V5;
@@ -283,10 +307,8 @@ impl Connection {
             };
             ack.reasons.push(Reason(subscription.options.qos.number()));
             let known = self.subscriptions.iter().position(|known| known.filter == subscription.filter);
-            let sends_retained =
-                handling == RetainHandling::Always || (handling == RetainHandling::IfNew && known.is_none());
-            if sends_retained && !subscription.is_shared() {
-                self.retained.request(&subscription, subscribed.as_of);
+            if sends_retained {
+                self.retained.request(&subscription, known.is_some());
             }
             match known {
                 Some(at) => self.subscriptions[at] = subscription,

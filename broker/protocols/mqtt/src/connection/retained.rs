@@ -1,10 +1,11 @@
 //! The retained messages of new subscriptions. They are read a page at a time as the window allows, and the streams
-//! wait for them, so that an older value never follows a newer one.
+//! wait for them, so that an older value never follows a newer one. For the same reason, a resumed session that
+//! repeats a subscription gets its backlog first. The position is part of the session's progress.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ledgermq_common::devices::{Source, Subscription, SubscriptionOptions};
+use ledgermq_common::devices::{ScanPosition, Source, Subscription, SubscriptionOptions};
 use ledgermq_edge::devices::RetainedPage;
 use tokio::time::Instant;
 
@@ -17,12 +18,15 @@ pub struct Retained {
     scans: VecDeque<Scan>,
     last_scan: u64,
     is_fetching: bool,
+    /// Above the `as_of` of every scan of this connection.
+    next_as_of: u64,
 }
 
 struct Scan {
     number: u64,
     filter: String,
     options: SubscriptionOptions,
+    follows_backlog: bool,
     /// Newer values arrive through the streams.
     as_of: u64,
     /// The last topic name that was sent or skipped.
@@ -32,19 +36,54 @@ struct Scan {
 }
 
 impl Retained {
+    /// With the scans that earlier connections have not finished.
+    pub fn resumed(subscriptions: &[Subscription], at: &ScanPosition) -> Self {
+        let (mut retained, reached) = (Self::default(), (at.as_of, &at.filter));
+        for of in subscriptions
+            .iter()
+            .filter(|of| of.retained_as_of > 0 && (of.retained_as_of, &of.filter) >= reached)
+        {
+            retained.request(of, false);
+        }
+        if let Some(scan) = retained.scans.front_mut().filter(|scan| (scan.as_of, &scan.filter) == reached) {
+            scan.after.clone_from(&at.after);
+        }
+        retained
+    }
+
     /// Replaces an unfinished scan of the same filter, which bounds their number.
-    pub fn request(&mut self, subscription: &Subscription, as_of: u64) {
-        let (filter, options) = (subscription.filter.clone(), subscription.options);
+    pub fn request(&mut self, subscription: &Subscription, follows_backlog: bool) {
+        let (filter, options, as_of) =
+            (subscription.filter.clone(), subscription.options, subscription.retained_as_of);
         self.scans.retain(|scan| scan.filter != filter);
         self.last_scan += 1;
-        self.scans.push_back(Scan {
-            number: self.last_scan,
-            filter,
-            options,
-            as_of,
-            after: String::new(),
-            page: None,
-        });
+        self.next_as_of = self.next_as_of.max(as_of + 1);
+        let at = self.scans.partition_point(|scan| (scan.as_of, &scan.filter) < (as_of, &filter));
+        self.scans.insert(
+            at,
+            Scan {
+                number: self.last_scan,
+                filter,
+                options,
+                follows_backlog,
+                as_of,
+                after: String::new(),
+                page: None,
+            },
+        );
+    }
+
+    pub fn position(&self) -> ScanPosition {
+        match self.scans.front() {
+            Some(scan) => {
+                ScanPosition { as_of: scan.as_of, filter: scan.filter.clone(), after: scan.after.clone() }
+            }
+            None => ScanPosition { as_of: self.next_as_of, ..ScanPosition::default() },
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.scans.is_empty()
     }
 
     pub fn cancel(&mut self, filters: &[String]) {
@@ -63,9 +102,13 @@ impl Retained {
 }
 
 impl Connection {
-    /// Returns whether all retained messages have been sent.
+    /// Returns whether it is the streams' turn.
     pub(super) fn deliver_retained(&mut self) -> bool {
         while let Some(mut scan) = self.retained.scans.pop_front() {
+            if scan.follows_backlog && self.streams.has_backlog() {
+                self.retained.scans.push_front(scan);
+                return true;
+            }
             if !self.send_page(&mut scan) {
                 self.fetch_retained(&scan);
                 self.retained.scans.push_front(scan);

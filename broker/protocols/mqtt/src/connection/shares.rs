@@ -1,14 +1,18 @@
 //! Shared subscriptions. Each is a member of a consumer group: it receives leased messages while the window has room,
 //! and PUBACK acknowledges the lease. The end of the connection releases the others to the remaining members.
+//!
+//! A member takes one message at a time, so that a burst is dealt among all that wait. It takes more only while the
+//! share has a backlog and its client acknowledges in quick succession.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{AbortHandle, abortable};
 use ledgermq_common::devices::{Subscription, SubscriptionOptions};
-use ledgermq_edge::devices::{Receipt, SharedMessage};
+use ledgermq_edge::devices::{DeviceError, Receipt, SharedMessage};
 use ledgermq_mqtt::{Packet, Qos};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Connection;
 use super::deliveries::Selection;
@@ -18,6 +22,10 @@ use crate::window::Origin;
 
 /// Of one receive. A member that takes more leaves the others idle.
 const RECEIVED_MAX: usize = 16;
+/// A longer pause between two acknowledgements ends a streak.
+const STREAK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A message that could not be sent for this long goes to the other members.
+const UNSENT_MAX: Duration = Duration::from_millis(500);
 /// A connection receives nothing while this many acknowledgements wait.
 const RECEIPTS_MAX: usize = 256;
 
@@ -25,15 +33,26 @@ const RECEIPTS_MAX: usize = 256;
 pub struct Shares {
     /// The filters that have a receive in progress.
     receiving: Vec<(String, AbortHandle)>,
-    /// Received, and waiting for room in the window.
-    received: VecDeque<(SubscriptionOptions, SharedMessage)>,
+    /// Received, and waiting for room in the window until that time.
+    received: VecDeque<(Instant, SubscriptionOptions, SharedMessage)>,
     receipts: Vec<Receipt>,
     is_acknowledging: bool,
+    /// The number of acknowledgements in quick succession, and the time of the last.
+    streak: Option<(usize, Instant)>,
 }
 
 impl Shares {
     pub fn acknowledge(&mut self, receipt: Receipt) {
         self.receipts.push(receipt);
+        self.streak = Some((self.streak() + 1, Instant::now()));
+    }
+
+    fn streak(&self) -> usize {
+        self.streak.filter(|(_, at)| at.elapsed() <= STREAK_PAUSE_MAX).map_or(0, |(count, _)| count)
+    }
+
+    pub fn release_at(&self) -> Option<Instant> {
+        self.received.front().map(|(until, ..)| *until)
     }
 
     /// Whether the leader has every acknowledgement of the client.
@@ -52,7 +71,7 @@ impl Shares {
 impl Connection {
     pub(super) fn deliver_shared(&mut self) {
         while self.has_room() {
-            let Some((options, shared)) = self.shares.received.pop_front() else { break };
+            let Some((_, options, shared)) = self.shares.received.pop_front() else { break };
             self.send_shared(&options, shared);
         }
         if !self.has_room() || self.shares.receipts.len() >= RECEIPTS_MAX || self.front.leaving.is_cancelled()
@@ -64,8 +83,8 @@ impl Connection {
             |of: &Subscription| self.shares.receiving.iter().any(|(filter, _)| *filter == of.filter);
         let idle: Vec<_> =
             self.subscriptions.iter().filter(|of| of.is_shared() && !is_receiving(of)).cloned().collect();
-        let max =
-            (self.window.room() / (idle.len() + self.shares.receiving.len()).max(1)).clamp(1, RECEIVED_MAX);
+        let room = self.window.room() / (idle.len() + self.shares.receiving.len()).max(1);
+        let max = room.min(self.shares.streak()).clamp(1, RECEIVED_MAX);
         idle.into_iter().for_each(|subscription| self.receive_shared(subscription, max as u32));
     }
 
@@ -98,7 +117,23 @@ impl Connection {
             // The client may have subscribed again with other options.
             let present = connection.subscriptions.iter().find(|of| of.filter == filter);
             let options = present.map_or(options, |subscription| subscription.options);
-            connection.shares.received.extend(messages.into_iter().map(|message| (options, message)));
+            connection.shares.streak.take_if(|_| messages.len() < max as usize);
+            let until = Instant::now() + UNSENT_MAX;
+            connection.shares.received.extend(messages.into_iter().map(|message| (until, options, message)));
+        });
+    }
+
+    pub(super) fn release_unsent(&mut self, now: Instant) {
+        if self.shares.release_at().is_none_or(|at| at > now) {
+            return;
+        }
+        let receipts = self.shares.received.drain(..).map(|(.., shared)| shared.receipt).collect();
+        let link = Arc::clone(&self.link);
+        self.spawn(async move { link.release_shared(receipts).await }, |connection, result| {
+            // The leader would go on renewing the leases. The end of the connection releases them.
+            if let Err(error @ DeviceError::Unavailable(_)) = result.map_err(DeviceError::from) {
+                connection.fail(error);
+            }
         });
     }
 

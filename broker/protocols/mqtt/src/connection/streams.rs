@@ -8,18 +8,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_common::devices::{Offsets, Source, Stream, Subscription};
-use ledgermq_common::subjects::matches;
+use ledgermq_common::devices::{Offsets, Source, Stream};
 use ledgermq_edge::devices::{Read, StreamMessage, StreamPage};
-use ledgermq_mqtt::Qos;
+use ledgermq_mqtt::{Qos, Reason};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
 use super::Connection;
 use super::deliveries::Selection;
 use crate::counters::add;
+use crate::filters::{matching, rank};
 use crate::hub::{Next, memory_of};
 use crate::limits::{PAGE_AGE_MAX, PAGE_BYTES, RETRY_PAUSE};
+use crate::resume::count_gap;
+use crate::translate::Problem;
 use crate::{Front, reader};
 
 const PAGE_MESSAGES_MAX: u32 = 256;
@@ -80,6 +82,10 @@ impl Streams {
         self.readings.iter().map(|reading| (reading.stream.id, reading.cursor)).collect()
     }
 
+    pub fn has_backlog(&self) -> bool {
+        self.readings.iter().any(|reading| reading.cursor < reading.backlog_end)
+    }
+
     pub fn oldest_page_expires(&self) -> Option<Instant> {
         self.readings.iter().filter_map(|reading| Some(reading.page.as_ref()?.0.expires_at)).min()
     }
@@ -111,9 +117,13 @@ impl Connection {
         if self.subscriptions.is_empty() && self.streams.subscriber.is_none() {
             return;
         }
+        self.subscriptions.sort_by(|a, b| rank(&a.filter).cmp(&rank(&b.filter)));
         let bindings = Arc::clone(&self.front.devices.bindings().borrow());
         let start = |stream: &Stream| self.subscriptions.iter().filter_map(|of| of.start(stream)).min();
-        let wanted: Vec<&Stream> = bindings.streams().filter(|stream| start(stream).is_some()).collect();
+        let is_read = |stream: &&Stream| {
+            start(stream).is_some_and(|at| bindings.closed_at(stream.id).is_none_or(|end| at < end))
+        };
+        let wanted: Vec<&Stream> = bindings.readable().filter(is_read).collect();
         let mut hub = self.front.hub.lock();
         let id = *self.streams.subscriber.get_or_insert_with(|| hub.join(Arc::clone(&self.wake)));
         let streams = hub.subscribe(id, &self.subscriptions, &wanted);
@@ -180,17 +190,15 @@ impl Connection {
     fn offer_from_stream(&mut self, at: usize, stored: &StreamMessage) -> bool {
         let Reading { stream, backlog_end, .. } = &self.streams.readings[at];
         let is_own = stored.message.publisher == self.terms.client_id;
-        let wants = |of: &&Subscription| {
-            !(is_own && of.options.no_local)
-                && matches(&of.filter, &stored.message.subject)
-                && of.start(stream).is_some_and(|start| start <= stored.offset)
-        };
         let mut selection: Option<Selection> = None;
-        self.subscriptions
-            .iter()
-            .filter(wants)
-            .for_each(|of| selection.get_or_insert_default().add(&of.options, stored));
-        let selection = selection.filter(|of| of.qos != Qos::AtMostOnce || stored.offset >= *backlog_end);
+        for of in matching(&self.subscriptions, |of| &of.filter, &stored.message.subject) {
+            let options = of.options_at(stream.id, stored.offset);
+            if !(is_own && options.no_local) && of.start(stream).is_some_and(|start| start <= stored.offset) {
+                selection.get_or_insert_default().add(&options, stored);
+            }
+        }
+        let waits = |of: &Selection| of.qos != Qos::AtMostOnce && stored.message.expiry_s != Some(0);
+        let selection = selection.filter(|of| waits(of) || stored.offset >= *backlog_end);
         let source = Source::Stream { stream: stream.id, offset: stored.offset };
         let is_passed = selection.is_none_or(|selection| self.offer(stored, &selection, source));
         self.streams.advance(at, stored.offset + u64::from(is_passed));
@@ -235,6 +243,12 @@ impl Connection {
             reading.is_fetching = false;
             if let Some((page, next, first)) = fetched.filter(|_| generation == streams.generation) {
                 let skipped = first.saturating_sub(reading.cursor);
+                if skipped > 0
+                    && connection.subscriptions.iter().any(|of| of.relies_on(&reading.stream, first))
+                {
+                    let stream = Arc::clone(&reading.stream);
+                    return connection.close_at_gap(&stream, skipped);
+                }
                 add(&connection.front.counters.offsets_skipped, skipped);
                 streams.skipped += skipped;
                 connection.deliveries.is_unreported |= skipped > 0;
@@ -242,5 +256,15 @@ impl Connection {
                 reading.page = Some(Box::new((page, next)));
             }
         });
+    }
+
+    /// The cursor stays, so that the next CONNACK of a persistent session [reports the gap](crate::resume).
+    fn close_at_gap(&mut self, stream: &Stream, offsets: u64) {
+        if !self.is_persistent() {
+            count_gap(&self.front, &self.terms.client_id, stream, offsets);
+        }
+        let topic = &stream.topic;
+        let text = format!("retention removed {offsets} unread offsets of topic {topic}; connect again");
+        self.fail(Problem::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, text));
     }
 }

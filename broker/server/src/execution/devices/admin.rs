@@ -53,7 +53,7 @@ pub async fn show_session(hosted: &HostedGroup, client_id: &str) -> Result<Reply
             queue: stream.queue,
         })
     };
-    let cursors = hosted.state.bindings().streams().filter_map(cursor).collect();
+    let cursors = hosted.state.bindings().readable().filter_map(cursor).collect();
     Ok(Reply::Session(wire::DeviceSession {
         subscriptions: subscriptions.collect(),
         cursors,

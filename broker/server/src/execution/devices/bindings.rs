@@ -1,7 +1,7 @@
 //! Bindings in the home, and what every broker group does for them: it describes its queues, and starts and deletes
 //! the consumer groups of shares.
 
-use ledgermq_common::devices::{STREAMS_MAX, TopicQueues};
+use ledgermq_common::devices::{CLOSED_STREAMS_MAX, STREAMS_MAX, TopicQueues};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::{DEFAULT_TOPIC, check_subject};
 use ledgermq_common::{ConsumerGroupName, TopicName, features};
@@ -26,6 +26,7 @@ pub async fn bind(hosted: &HostedGroup, request: &Bind) -> Result<Reply, Ended> 
     }
     let parts = request.parts.iter().cloned().map(wire::read_queues).collect();
     let home = hosted.name.to_string();
+    let _placing = hosted.devices.placing.write().await;
     set_streams(hosted, BindTopic { topic: topic.clone(), home, parts, is_refresh: false }).await?;
     Ok(all(hosted))
 }
@@ -42,6 +43,9 @@ pub async fn set_streams(hosted: &HostedGroup, command: BindTopic) -> Result<(),
         DeviceAnswer::Changed(_) => {
             changed(hosted);
             Ok(())
+        }
+        DeviceAnswer::Full if hosted.state.bindings().closed.len() >= CLOSED_STREAMS_MAX => {
+            Err(too_many_closed(&topic))
         }
         DeviceAnswer::Full => {
             let why = format!(
@@ -60,12 +64,25 @@ pub async fn unbind(hosted: &HostedGroup, topic: &str) -> Result<Reply, Ended> {
     if topic == DEFAULT_TOPIC {
         return Err(bad_request(format!("topic {topic} is the default topic, and cannot be unbound")).into());
     }
-    propose(hosted, Command::UnbindTopic(UnbindTopic { topic: topic.to_owned() })).await?;
+    let _placing = hosted.devices.placing.write().await;
+    if propose(hosted, Command::UnbindTopic(UnbindTopic { topic: topic.to_owned() })).await?
+        == DeviceAnswer::Full
+    {
+        return Err(too_many_closed(topic));
+    }
     changed(hosted);
     Ok(all(hosted))
 }
 
-fn changed(hosted: &HostedGroup) {
+fn too_many_closed(topic: &str) -> Ended {
+    let why = format!(
+        "the binding of topic {topic} cannot change: sessions would have more than {CLOSED_STREAMS_MAX} queues of earlier \
+         bindings left to read; retry when they have caught up, or delete the sessions that are behind"
+    );
+    Refused::new(Code::PreconditionFailed, why).into()
+}
+
+pub fn changed(hosted: &HostedGroup) {
     hosted.devices.nodes.wake_all();
     hosted.devices.has_work.notify_one();
 }
@@ -96,10 +113,17 @@ pub async fn describe(hosted: &HostedGroup, names: &[String]) -> Result<Reply, E
 }
 
 pub async fn open_share(hosted: &HostedGroup, share: &Share) -> Result<Reply, Ended> {
-    let Share { consumer_group, number, topics } = share.clone();
+    let Share { consumer_group, number, topics, is_probe } = share.clone();
     ConsumerGroupName::parse(&consumer_group).map_err(bad_request)?;
     topics.iter().try_for_each(|topic| TopicName::parse(topic).map(drop)).map_err(bad_request)?;
-    if hosted.state.share_of(&consumer_group).is_none_or(|opened| opened < number) {
+    if is_probe {
+        barrier(hosted).await?;
+    }
+    let is_new = hosted.state.share_of(&consumer_group).is_none_or(|opened| opened < number);
+    if is_probe {
+        return Ok(Reply::Done(is_new));
+    }
+    if is_new {
         propose(hosted, Command::OpenShare(OpenShare { consumer_group, number, topics })).await?;
     }
     Ok(Reply::Done(true))

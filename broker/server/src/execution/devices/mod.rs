@@ -7,10 +7,12 @@
 //! | `nodes` | which nodes are alive, takeover notices, audits |
 //! | `streams`, `signatures` | reading streams and retained messages without an entry |
 //! | `bindings` | bindings and the consumer groups of shares |
+//! | `backlogs` | retention for sessions, and closed streams |
 //! | `admin` | what administrators list and delete |
 //! | `upkeep` | nobody's: lost nodes, wills, expiry, unused shares, grown topics |
 
 mod admin;
+mod backlogs;
 mod bindings;
 mod nodes;
 mod publish;
@@ -31,7 +33,7 @@ use ledgermq_proto::forward::device_request::Kind as Request;
 use ledgermq_proto::forward::{DeviceReply, DeviceRequest};
 use ledgermq_state::{Answer, Command, DeviceAnswer, DeviceSession};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 use self::nodes::Nodes;
 use self::signatures::Signatures;
@@ -47,6 +49,9 @@ const ORPHANS_MAX: usize = 100_000;
 pub(super) struct Devices {
     nodes: Nodes,
     signatures: Signatures,
+    /// Shared from choosing the topic of a message until it is stored, and exclusive for a bind or an unbind. A
+    /// message would otherwise be stored behind the end of a closed stream, where no subscriber reads it.
+    placing: RwLock<()>,
     /// Connections that ended without their node, and may hold leases of shares.
     orphans: Mutex<Vec<Arc<DeviceSession>>>,
     /// Wakes the upkeep.
@@ -98,6 +103,8 @@ pub async fn execute(
         Request::DescribeQueues(describe) => bindings::describe(hosted, &describe.topics).await,
         Request::OpenShare(share) => bindings::open_share(hosted, share).await,
         Request::CloseShare(share) => bindings::close_share(hosted, share).await,
+        Request::KeepForSessions(keep) => backlogs::keep(hosted, keep).await,
+        Request::SharesFinished(shares) => backlogs::shares_finished(hosted, shares).await,
         Request::ListSessions(list) => admin::list_sessions(hosted, list).await,
         Request::ShowSession(client_id) => admin::show_session(hosted, client_id).await,
         Request::DeleteSession(client_id) => admin::delete_session(hosted, client_id).await,
@@ -119,6 +126,11 @@ pub fn name_of(request: &DeviceRequest) -> &'static str {
         Some(Request::Watch(_)) => "device_watch",
         _ => "device_operation",
     }
+}
+
+/// Whether commands may have the fields that [`features::DEVICE_BACKLOGS`] added.
+fn keeps_backlogs(hosted: &HostedGroup) -> bool {
+    hosted.state.feature_level() >= features::DEVICE_BACKLOGS
 }
 
 fn response(reply: Reply) -> GroupResponse {

@@ -58,6 +58,7 @@ struct Node {
     run: u64,
     /// A delayed request of the run before must not count as another restart.
     former_run: Option<u64>,
+    former_heard: Option<Instant>,
     heard: Instant,
     /// Its last poll was withdrawn, which happens when its process or its link ends, or it has ignored a notice.
     is_gone: bool,
@@ -85,6 +86,7 @@ impl Nodes {
         let node = known.in_term(term).nodes.entry(owner.node).or_insert_with(|| Node {
             run: owner.run,
             former_run: None,
+            former_heard: None,
             heard: Instant::now(),
             is_gone: false,
             notices: Vec::new(),
@@ -92,6 +94,7 @@ impl Nodes {
         });
         if node.run != owner.run && node.former_run != Some(owner.run) {
             (node.former_run, node.run, node.notices) = (Some(node.run), owner.run, Vec::new());
+            node.former_heard = Some(node.heard);
         }
         if node.run == owner.run {
             (node.heard, node.is_gone) = (Instant::now(), false);
@@ -106,6 +109,16 @@ impl Nodes {
             Some(node) => node.run != owner.run || node.heard.elapsed() >= SILENCE_MAX,
             None => known.since.is_some_and(|since| since.elapsed() >= SILENCE_MAX),
         }
+    }
+
+    /// The time since an owner was last heard, or else since the election.
+    pub fn silence_of(&self, owner: Owner) -> Duration {
+        let known = self.known.lock();
+        let heard = known
+            .nodes
+            .get(&owner.node)
+            .and_then(|node| if node.run == owner.run { Some(node.heard) } else { node.former_heard });
+        heard.or(known.since).map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Tells a node to close a connection. Returns whether the node is likely to hear that now.
@@ -224,7 +237,7 @@ async fn compare(hosted: &HostedGroup, owner: Owner, audit: &Audit) -> Result<Ve
     let lost: Vec<u64> = connected.iter().copied().filter(is_lost).collect();
     for epochs in lost.chunks(SESSIONS_PER_ENTRY_MAX) {
         // The poll also has to succeed on a full disk. The next audit tries again.
-        if let Err(Ended::NotExecuted(not_executed)) = sessions::lose(hosted, epochs).await {
+        if let Err(Ended::NotExecuted(not_executed)) = sessions::lose(hosted, epochs, None).await {
             return Err(not_executed.into());
         }
     }

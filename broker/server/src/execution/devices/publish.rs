@@ -92,8 +92,10 @@ impl<'a> Placer<'a> {
             client_id: session.client_id.clone(),
             peer: session.address.parse().ok(),
             internal: false,
-            asker: (!session.user.is_empty())
-                .then(|| Asker { user: session.user.as_str().into(), users_at: 0 }),
+            asker: (!session.user.is_empty()).then(|| Asker {
+                user: session.user.as_str().into(),
+                users_at: self.guard.changed().unwrap_or(0),
+            }),
             ..CallContext::internal(Duration::ZERO)
         };
         let message = &session.will.as_ref()?.message;
@@ -169,6 +171,7 @@ pub async fn publish(
     }
     let releases = request.releases.iter().copied().map(wire::packet_id).collect();
     let mut head = Publishing { epoch, sequence, messages: count as u32, releases, ..Publishing::default() };
+    let _placing = hosted.devices.placing.read().await;
     let (mut placer, mut records) = (Placer::new(hosted, guard), Vec::with_capacity(count));
     for (position, (message, packet_id)) in (0u32..).zip(request.messages.iter().zip(&request.packet_ids)) {
         let (message, packet_id) = (wire::read_message(message.clone()), wire::packet_id(*packet_id));
@@ -222,6 +225,7 @@ pub async fn publish_wills(
     sessions: Vec<Arc<DeviceSession>>,
 ) -> Result<(), Ended> {
     hosted.check_room_for_messages()?;
+    let _placing = hosted.devices.placing.read().await;
     let (mut placer, mut head, mut records, mut bytes) =
         (Placer::new(hosted, guard), Wills::default(), Vec::new(), 0);
     for session in sessions {

@@ -9,9 +9,10 @@
 
 use std::time::Duration;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{
-    IN_FLIGHT_MAX, Progress, SESSIONS_BYTES_MAX, SESSIONS_MAX, STREAMS_MAX, SUBSCRIPTIONS_PER_SESSION_MAX,
-    Source, Subscription, Will,
+    FILTERS_PER_REQUEST_MAX, IN_FLIGHT_MAX, Progress, SESSIONS_BYTES_MAX, SESSIONS_MAX, STREAMS_MAX,
+    ScanPosition, Source, Subscription, Will,
 };
 use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::{SUBJECT_BYTES_MAX, check_filter, share_group, split_share};
@@ -27,7 +28,8 @@ use ledgermq_state::{
 
 use super::nodes::Notice;
 use super::{
-    Ended, HostedGroup, Reply, bad_request, bindings, propose, propose_encoded, publish, wrong_answer,
+    Ended, HostedGroup, Reply, bad_request, bindings, keeps_backlogs, propose, propose_encoded, publish,
+    wrong_answer,
 };
 
 /// Two devices with one client id take over from each other for ever. Each such takeover waits until the connection
@@ -57,6 +59,7 @@ pub async fn connect(
         if context.remaining().is_zero() {
             return Err(NotExecuted::DeadlinePassed.into());
         }
+        let _placing = hosted.devices.placing.read().await;
         let now = hosted.now().max(hosted.state.now());
         let old = hosted.state.device_session(&head.client_id).filter(|old| {
             old.is_will_due(now, head.clean_start) && (old.owner != head.owner || old.number < head.number)
@@ -172,7 +175,13 @@ pub async fn subscribe(
             }
         }
     }
+    let is_stored = keeps_backlogs(hosted);
     let command = ChangeSubscriptions {
+        wants_retained: (0..)
+            .zip(&wanted)
+            .filter(|(_, of)| is_stored && of.retained_as_of > 0)
+            .map(|(at, _)| at)
+            .collect(),
         epoch: request.epoch,
         sequence: request.sequence,
         add: wanted.into_iter().map(|wanted| (wanted.filter, wanted.options)).collect(),
@@ -206,10 +215,10 @@ async fn change_subscriptions(hosted: &HostedGroup, command: ChangeSubscriptions
 }
 
 fn check_filters<'a>(mut filters: impl ExactSizeIterator<Item = &'a String>) -> Result<(), Refused> {
-    if filters.len() > SUBSCRIPTIONS_PER_SESSION_MAX {
+    if filters.len() > FILTERS_PER_REQUEST_MAX {
         let count = filters.len();
         return Err(bad_request(format!(
-            "the request has {count} filters; the limit is {SUBSCRIPTIONS_PER_SESSION_MAX}"
+            "the request has {count} filters; the limit is {FILTERS_PER_REQUEST_MAX}"
         )));
     }
     filters.try_for_each(|filter| check_filter(filter).map_err(bad_request))
@@ -217,7 +226,7 @@ fn check_filters<'a>(mut filters: impl ExactSizeIterator<Item = &'a String>) -> 
 
 pub async fn report(hosted: &HostedGroup, request: &request::Report) -> Result<Reply, Ended> {
     let sessions = request.sessions.iter().map(|it| {
-        let progress = checked_progress(it.progress.clone().unwrap_or_default())?;
+        let progress = checked_progress(hosted, it.progress.clone().unwrap_or_default())?;
         Ok(SessionReport { epoch: it.epoch, sequence: it.sequence, progress })
     });
     let sessions = sessions.collect::<Result<_, Refused>>()?;
@@ -232,7 +241,8 @@ pub async fn disconnect(hosted: &HostedGroup, request: &request::Disconnect) -> 
         epoch: request.epoch,
         publishes_will: request.publishes_will,
         expiry_s: request.expiry_s,
-        progress: request.progress.clone().map(checked_progress).transpose()?,
+        progress: request.progress.clone().map(|progress| checked_progress(hosted, progress)).transpose()?,
+        node_heard_at: None,
     };
     propose(hosted, Command::DisconnectDevices(DisconnectDevices { ends: vec![end] })).await?;
     hosted.devices.nodes.handed_over(request.epoch);
@@ -241,8 +251,14 @@ pub async fn disconnect(hosted: &HostedGroup, request: &request::Disconnect) -> 
 }
 
 /// Ends connections that their node cannot end. Their wills become due.
-pub async fn lose(hosted: &HostedGroup, epochs: &[u64]) -> Result<(), Ended> {
-    let ends = epochs.iter().copied().map(ConnectionEnd::lost).collect();
+pub async fn lose(
+    hosted: &HostedGroup,
+    epochs: &[u64],
+    node_heard_at: Option<UnixMillis>,
+) -> Result<(), Ended> {
+    let node_heard_at = node_heard_at.filter(|_| keeps_backlogs(hosted));
+    let ends =
+        epochs.iter().map(|epoch| ConnectionEnd { node_heard_at, ..ConnectionEnd::lost(*epoch) }).collect();
     match propose(hosted, Command::DisconnectDevices(DisconnectDevices { ends })).await? {
         DeviceAnswer::Disconnected(ended) => hosted.devices.add_orphans(ended),
         other => return Err(wrong_answer(other)),
@@ -252,13 +268,17 @@ pub async fn lose(hosted: &HostedGroup, epochs: &[u64]) -> Result<(), Ended> {
 }
 
 /// The front keeps these limits. A stream that has vanished may still have a cursor.
-fn checked_progress(progress: device::Progress) -> Result<Progress, Refused> {
-    let progress = wire::read_progress(progress);
+fn checked_progress(hosted: &HostedGroup, progress: device::Progress) -> Result<Progress, Refused> {
+    let mut progress = wire::read_progress(progress);
+    if !keeps_backlogs(hosted) {
+        progress.scan = ScanPosition::default();
+    }
     let is_too_long =
         |source: &Source| matches!(source, Source::Retained { subject } if subject.len() > SUBJECT_BYTES_MAX);
     let (cursors, in_flight) = (progress.cursors.len(), progress.in_flight.len());
     if cursors > 4 * STREAMS_MAX
         || in_flight > IN_FLIGHT_MAX
+        || progress.scan.filter.len().max(progress.scan.after.len()) > SUBJECT_BYTES_MAX
         || progress.in_flight.iter().any(|it| is_too_long(&it.source))
     {
         return Err(bad_request(format!(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::devices::{DeviceMessage, SUBSCRIPTIONS_PER_SESSION_MAX, subject_of};
+use ledgermq_common::devices::{DeviceMessage, FILTERS_PER_REQUEST_MAX, subject_of};
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
 use ledgermq_common::{QueueId, QueueOffset, subjects};
 use ledgermq_edge::devices::{decompressed, device_message, wire};
@@ -43,8 +43,8 @@ struct Reader<'a> {
 }
 
 pub async fn read(hosted: &Arc<HostedGroup>, request: &Read) -> Result<Reply, Ended> {
-    if request.filters.len() > SUBSCRIPTIONS_PER_SESSION_MAX {
-        return Err(bad_request(format!("a read has at most {SUBSCRIPTIONS_PER_SESSION_MAX} filters")).into());
+    if request.filters.len() > FILTERS_PER_REQUEST_MAX {
+        return Err(bad_request(format!("a read has at most {FILTERS_PER_REQUEST_MAX} filters")).into());
     }
     if !request.filters.is_empty() {
         let (shared, request) = (Arc::clone(hosted), request.clone());

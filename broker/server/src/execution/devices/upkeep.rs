@@ -5,6 +5,7 @@
 //! |---|---|
 //! | within this broker group | ends the connections of lost nodes; publishes due wills; removes what has expired |
 //! | with the other broker groups | releases the leases of lost connections; closes unused shares; updates the streams |
+//! | the same, for [`backlogs`] | announces the retention that sessions need; settles closed streams |
 //!
 //! They are separate so that a broker group without a leader delays no will.
 
@@ -12,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::subjects::{DEFAULT_TOPIC, share_group};
 use ledgermq_common::{ConsumerGroupName, GroupName};
 use ledgermq_edge::Edge;
@@ -22,14 +24,16 @@ use ledgermq_proto::forward::device_request::Share;
 use ledgermq_state::{BindTopic, Command, ExpireDevices};
 use tokio::time::{Instant, sleep};
 
-use super::{Ended, HostedGroup, Request, bindings, propose, publish, sessions};
+use super::{Ended, HostedGroup, Request, backlogs, bindings, propose, publish, sessions};
 
 pub const SESSIONS_PER_ENTRY_MAX: usize = 1_000;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Between two entries, so that the wills of a lost node leave room for its clients' new connections.
 const PAUSE: Duration = Duration::from_millis(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two searches for closed streams that are finished.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CALLS_AT_ONCE: usize = 64;
 
 /// Runs for as long as the broker group is open. It sleeps while this node does not lead, or nothing is bound.
@@ -66,11 +70,33 @@ pub async fn keep_device_sessions(hosted: Weak<HostedGroup>, edge: Edge) {
                 sleep(INTERVAL).await;
             }
         };
+        let owed = async {
+            let (mut announced, mut swept) = (Instant::now(), Instant::now());
+            while let Some(hosted) = active() {
+                let sweeps = swept.elapsed() >= SWEEP_INTERVAL;
+                let mut done = backlogs::settle_closed(&hosted, &edge, sweeps).await;
+                if sweeps {
+                    swept = Instant::now();
+                }
+                let is_changed =
+                    hosted.state.retention_wanted_by_sessions() != hosted.state.retention_for_sessions();
+                if is_changed || announced.elapsed() >= REFRESH_INTERVAL {
+                    (done, announced) =
+                        (done.and(backlogs::announce_retention(&hosted, &edge).await), Instant::now());
+                }
+                if let Err(ended) = done {
+                    tracing::debug!(group = %hosted.name, ?ended, "the upkeep of sessions' backlogs failed; will retry");
+                }
+                drop(hosted);
+                sleep(INTERVAL).await;
+            }
+        };
         // Biased, so that the simulation is deterministic.
         tokio::select! {
             biased;
             () = within => {}
             () = across => {}
+            () = owed => {}
         }
         tokio::select! {
             biased;
@@ -91,7 +117,9 @@ async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
             connections = epochs.len(),
             "ending the device connections of a lost node"
         );
-        sessions::lose(hosted, &epochs).await?;
+        let silent_ms = hosted.devices.nodes.silence_of(owner).as_millis() as u64;
+        sessions::lose(hosted, &epochs, Some(UnixMillis(hosted.now().get().saturating_sub(silent_ms + 1))))
+            .await?;
     }
     if state.next_device_expiry().is_some_and(|at| at <= hosted.now()) {
         propose(hosted, Command::ExpireDevices(ExpireDevices { max: SESSIONS_PER_ENTRY_MAX as u32 })).await?;
@@ -128,7 +156,7 @@ async fn release_orphans(hosted: &HostedGroup, edge: &Edge) {
 async fn close_shares(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
     for (number, consumer_group) in hosted.state.unused_shares(SESSIONS_PER_ENTRY_MAX) {
         let (share, context) =
-            (Share { consumer_group, number, topics: Vec::new() }, CallContext::internal(CALL_TIMEOUT));
+            (Share { consumer_group, number, ..Share::default() }, CallContext::internal(CALL_TIMEOUT));
         let cluster = edge.cluster(&context).await.map_err(ledgermq_edge::group_call::Refused::from)?;
         let others: Vec<&GroupName> = cluster.groups.keys().filter(|group| **group != hosted.name).collect();
         for group in others {

@@ -1,13 +1,13 @@
 //! Sessions and retained messages for administrators; users, ACLs and quotas for devices.
 
 use ledgermq_broker::config::AccessMode;
-use ledgermq_mqtt::{Connect, Filter, Packet, Publish, Qos, Reason, Subscribe, Version, Will};
+use ledgermq_mqtt::{Ack, Connect, Filter, Packet, Publish, Qos, Reason, Subscribe, Version, Will};
 use serde_json::{Value, json};
 
-use super::client::{Mqtt, message, persistent, transient};
-use super::start_with;
+use super::client::{Mqtt, message, narrow, persistent, transient};
+use super::{metric, start_with};
 use crate::kafka::{ADMINISTRATOR, admin, open_ports};
-use crate::support::eventually;
+use crate::support::{Cluster, eventually};
 
 const FLEET: (&str, &str) = ("fleet", "fleet-secret");
 
@@ -53,8 +53,7 @@ fn an_administrator_lists_and_deletes_sessions_and_retained_messages() {
     assert_eq!(texts(&call("GET", "retained")["messages"], "subject"), ["state/lamp"]);
 }
 
-#[test]
-fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
+fn start_with_fleet() -> Cluster {
     let cluster = start_with(1, |config| {
         open_ports(config);
         let file = |extension: &str, text: &str| {
@@ -74,6 +73,37 @@ fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
         { "resource": "Mqtt:plant/+/secret", "actions": ["Sub"], "decision": "Deny" },
     ]);
     admin(node, "PATCH", "/v1/users/fleet/acl", &json!({ "entries": entries }));
+    cluster
+}
+
+#[test]
+fn a_connection_ends_with_its_credential_and_its_session_keeps_its_position() {
+    let cluster = start_with_fleet();
+    let node = &cluster.nodes[0];
+    let mut service = Mqtt::connect(node, &as_user(transient("service"), ADMINISTRATOR));
+    service.subscribe("plant/7/state", Qos::AtMostOnce);
+    let mut device = Mqtt::connect(node, &as_user(narrow("7"), FLEET));
+    device.subscribe("plant/7/command", Qos::AtLeastOnce);
+    service.publish("plant/7/command", ["1", "2", "3", "4"]);
+    let first = device.delivery();
+    admin(node, "PATCH", "/v1/users/fleet", &json!({ "user_status": "disable" }));
+    device.send(Packet::PubAck(Ack::new(first.packet_id)));
+    assert_eq!(device.closed_with(), Reason::NOT_AUTHORIZED);
+    admin(node, "PATCH", "/v1/users/fleet", &json!({ "user_status": "enable" }));
+
+    let will = Will { topic: "plant/7/state".to_owned(), payload: "gone".into(), ..Will::default() };
+    let mut device = Mqtt::connect(node, &as_user(Connect { will: Some(will), ..narrow("7") }, FLEET));
+    let rest = std::iter::repeat_with(|| device.receive()).skip_while(|payload| payload == "1");
+    assert_eq!(Vec::from_iter(rest.take(3)), ["2", "3", "4"], "loss");
+    admin(node, "PATCH", "/v1/users/fleet", &json!({ "password": "another-secret" }));
+    assert_eq!(device.closed_with(), Reason::NOT_AUTHORIZED);
+    assert_eq!(service.receive(), "gone");
+}
+
+#[test]
+fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
+    let cluster = start_with_fleet();
+    let node = &cluster.nodes[0];
     let mut device = eventually("the user and its rules", || {
         let (mut device, ack) = Mqtt::try_connect(node, &as_user(persistent("7"), FLEET));
         let own = message("plant/7/temp", "early", Qos::AtLeastOnce, 1);
@@ -104,8 +134,9 @@ fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
     assert_eq!(publish(&mut device, foreign()), Reason::NOT_AUTHORIZED);
     let mut old =
         Mqtt::connect(node, &as_user(Connect { version: Version::V3_1_1, ..transient("9") }, FLEET));
-    old.send(Packet::Publish(foreign()));
-    assert_eq!(old.next(), None, "MQTT 3.1.1 cannot reject a message");
+    assert_eq!(publish(&mut old, foreign()), Reason::SUCCESS, "MQTT 3.1.1 cannot reject a message");
+    old.publish("plant/9/temp", ["later"]);
+    assert_eq!(metric(node, "ledgermq_mqtt_messages_dropped_total", ""), 1);
     Mqtt::connect(node, &as_user(transient("8"), FLEET)).publish("plant/8/temp", ["own"]);
     assert_eq!(service.receive(), "own");
 
@@ -127,6 +158,9 @@ fn a_message_that_a_quota_rejects_is_not_stored_and_holds_no_packet_id() {
     };
     eventually("the quota", || is_rejected(&mut device).then_some(()));
     subscriber.subscribe("readings", Qos::AtMostOnce);
+    let mut old = Mqtt::connect(node, &Connect { version: Version::V3_1_1, ..transient("old") });
+    old.send(Packet::Publish(message("readings", "rejected", Qos::AtLeastOnce, 1)));
+    assert_eq!(old.next(), None, "an acknowledgement would be a loss, because a retry can succeed");
     let mut reading =
         |payload: &'static str| publish(&mut device, message("readings", payload, Qos::ExactlyOnce, 2));
     assert_eq!(reading("rejected"), Reason::QUOTA_EXCEEDED);

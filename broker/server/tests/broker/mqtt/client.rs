@@ -25,6 +25,13 @@ pub fn persistent(client_id: &str) -> Connect {
     Connect { clean_start: false, properties: vec![Property::SessionExpiry(3_600)], ..transient(client_id) }
 }
 
+/// A persistent session with one delivery in flight.
+pub fn narrow(client_id: &str) -> Connect {
+    let mut connect = persistent(client_id);
+    connect.properties.push(Property::ReceiveMaximum(1));
+    connect
+}
+
 pub fn message(topic: &str, payload: impl Into<Bytes>, qos: Qos, packet_id: u16) -> Publish {
     Publish { topic: topic.to_owned(), payload: payload.into(), qos, packet_id, ..Publish::default() }
 }
@@ -129,6 +136,17 @@ impl Mqtt {
             self.send(Packet::PubAck(Ack::new(delivery.packet_id)));
         }
         delivery.payload
+    }
+
+    /// Returns when the broker has stored the end of the connection. Deliveries stay unacknowledged.
+    pub fn leave(mut self) {
+        self.send(Packet::Disconnect(Default::default()));
+        while self.next().is_some() {}
+    }
+
+    pub fn retain(&mut self, topic: &str, payload: &'static str) {
+        self.send(Packet::Publish(Publish { retain: true, ..message(topic, payload, Qos::AtLeastOnce, 1) }));
+        assert_eq!(self.next(), Some(Packet::PubAck(Ack::new(1))));
     }
 
     /// The reason of the DISCONNECT with which the broker closes the connection.

@@ -1,8 +1,11 @@
 use bytes::Bytes;
-use ledgermq_mqtt::{Ack, Connect, Filter, Notice, Packet, Property, Qos, Reason, Subscribe};
+use ledgermq_mqtt::{
+    Ack, Connect, Filter, Notice, Packet, Property, Publish, Qos, Reason, Subscribe, Version,
+};
 
-use super::client::{Mqtt, message, persistent, transient};
+use super::client::{Mqtt, message, narrow, persistent, transient};
 use super::{metric, start};
+use crate::support::eventually;
 
 #[test]
 fn packets_that_are_sent_at_once_and_followed_by_a_close_take_effect_in_order() {
@@ -148,4 +151,95 @@ fn the_simultaneous_messages_of_many_devices_arrive_whole() {
     let mut received = Vec::from_iter(devices.iter().map(|_| subscriber.receive()));
     received.sort();
     assert!(received.into_iter().eq((0..32).map(payload)));
+}
+
+#[test]
+fn a_share_deals_a_burst_among_its_members_and_a_full_one_holds_nothing_back() {
+    let cluster = start(1);
+    let node = &cluster.nodes[0];
+    let [mut publisher, mut first, mut second] =
+        ["publisher", "first", "second"].map(|id| Mqtt::connect(node, &transient(id)));
+    first.subscribe("$share/workers/burst", Qos::AtLeastOnce);
+    second.subscribe("$share/workers/burst", Qos::AtLeastOnce);
+    let mut busy = Mqtt::connect(node, &narrow("busy"));
+    busy.subscribe("$share/workers/long", Qos::AtLeastOnce);
+    busy.subscribe("$share/workers/short", Qos::AtLeastOnce);
+    eventually("the polls", || (node.long_polls() >= 4).then_some(()));
+    publisher.publish("burst", ["job"; 16]);
+    assert_eq!([first.delivery().payload, second.delivery().payload], ["job"; 2]);
+
+    publisher.publish("long", ["long"]);
+    busy.delivery();
+    let mut idle = Mqtt::connect(node, &narrow("idle"));
+    idle.subscribe("$share/workers/short", Qos::AtLeastOnce);
+    publisher.publish("short", ["short"; 3]);
+    assert_eq!([(); 3].map(|()| idle.receive()), ["short"; 3]);
+}
+
+#[test]
+fn a_session_has_a_thousand_subscriptions() {
+    let cluster = start(1);
+    let node = &cluster.nodes[0];
+    let [mut hub, mut publisher] = ["hub", "publisher"].map(|id| Mqtt::connect(node, &persistent(id)));
+    let names = (1..1_000).map(|number| format!("state/{number}")).chain(["+/all".to_owned()]);
+    let filters = names.map(|name| Filter::new(&name, Qos::AtLeastOnce)).collect();
+    hub.send(Packet::Subscribe(Subscribe { packet_id: 1, filters, properties: Vec::new() }));
+    assert!(matches!(hub.next(), Some(Packet::SubAck(ack)) if ack.reasons == [Reason(1); 1_000]));
+    hub.leave();
+    let names = ["state/0", "state/1", "state/all", "state/500", "state/999"];
+    names.into_iter().for_each(|name| publisher.publish(name, [name]));
+    let mut hub = Mqtt::connect(node, &persistent("hub"));
+    names[1..].iter().for_each(|name| assert_eq!(hub.receive(), *name));
+}
+
+#[test]
+fn a_bridge_gets_no_echo_and_keeps_the_retain_flag() {
+    let cluster = start(1);
+    let node = &cluster.nodes[0];
+    let mut bridge =
+        Mqtt::connect(node, &Connect { version: Version::V3_1_1, is_bridge: true, ..transient("bridge") });
+    bridge.subscribe("site/#", Qos::AtLeastOnce);
+    bridge.publish("site/light", ["own"]);
+    Mqtt::connect(node, &transient("centre")).retain("site/light", "off");
+    let delivery = bridge.delivery();
+    assert_eq!((delivery.payload, delivery.retain), ("off".into(), true));
+}
+
+#[test]
+fn a_message_with_expiry_zero_reaches_only_connected_subscribers_with_its_control_characters_escaped() {
+    let cluster = start(1);
+    let node = &cluster.nodes[0];
+    let [mut publisher, mut online, mut offline] =
+        ["publisher", "online", "offline"].map(|id| Mqtt::connect(node, &persistent(id)));
+    online.subscribe("door", Qos::AtMostOnce);
+    offline.subscribe("door", Qos::AtLeastOnce);
+    offline.leave();
+    let properties =
+        |text: &str| vec![Property::MessageExpiry(0), Property::User("trace".to_owned(), text.to_owned())];
+    // On a stalled machine the message does expire.
+    let delivery = eventually("a message with expiry 0", || {
+        publisher.send(Packet::Publish(Publish {
+            properties: properties("a\nb"),
+            ..message("door", "now", Qos::AtLeastOnce, 1)
+        }));
+        publisher.next();
+        publisher.publish("door", ["lasting"]);
+        Some(online.delivery()).filter(|delivery| delivery.payload == "now")
+    });
+    assert_eq!(delivery.properties, properties(r"a\nb"));
+    assert_eq!(Mqtt::connect(node, &persistent("offline")).receive(), "lasting");
+}
+
+/// The broker sees the progress of a slow reader only if little waits in the socket.
+#[test]
+#[cfg(target_os = "linux")]
+fn the_socket_of_a_slow_reader_holds_little() {
+    let cluster = start(1);
+    let node = &cluster.nodes[0];
+    let [mut slow, mut publisher] = ["slow", "publisher"].map(|id| Mqtt::connect(node, &transient(id)));
+    slow.subscribe("feed", Qos::AtMostOnce);
+    (0..40).for_each(|_| publisher.publish("feed", [vec![0; 100_000]]));
+    slow.await_packet();
+    let sent = metric(node, "ledgermq_mqtt_messages_out_total", "");
+    assert!(sent < 15, "{sent} messages");
 }

@@ -1,6 +1,7 @@
 //! The MQTT front of real brokers, packet by packet. Unmodified clients are tested in `jepsen-tests`.
 
 mod administration;
+mod backlogs;
 mod bad_input;
 mod client;
 mod delivery;

@@ -5,15 +5,23 @@
 //! | a topic is bound | one for each queue, which begins at the queue's present end |
 //! | it gets more queues, or is created again | new ones, which begin at offset 0 |
 //! | it is deleted | none. The binding stays, so that its subjects do not move to a topic with other permissions |
+//! | it is unbound | they are closed at their ends, and stay until the sessions and shares have finished them |
+//!
+//! A bind closes the streams of the default topic for that level in the same way. Only shares need that, because
+//! other subscriptions always read the default topic.
 
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::devices::{Binding, Bindings, STREAMS_MAX, Stream};
+use ledgermq_common::devices::{Binding, Bindings, CLOSED_STREAMS_MAX, ClosedStream, STREAMS_MAX, Stream};
+use ledgermq_common::subjects::DEFAULT_TOPIC;
 
 use super::DeviceAnswer;
+use crate::answer::Refusal;
 use crate::applied::Applied;
-use crate::command::{BindTopic, UnbindTopic};
+use crate::applied::apply::Effects;
+use crate::command::{BindTopic, SettleStreams, UnbindTopic};
+use crate::names::TopicId;
 use crate::records::{Alone, RecordKey};
 
 impl BindTopic {
@@ -72,21 +80,85 @@ impl Applied {
             Some(after) if after.streams().count().max(after.topics.len()) > STREAMS_MAX => {
                 DeviceAnswer::Full
             }
-            Some(after) => self.set_bindings(after),
+            Some(mut after) => {
+                let before = &self.devices.bindings.topics;
+                if !before.contains_key(&command.topic) {
+                    end_before_successors(&mut after, &command.topic);
+                    if let Some(default) = before.get(DEFAULT_TOPIC)
+                        && !self.devices.shares.by_number.is_empty()
+                    {
+                        after.closed.extend(self.closed(default, &command.topic));
+                    }
+                }
+                self.set_bindings(after)
+            }
         }
     }
 
-    pub(in crate::applied) fn unbind_topic(&mut self, command: &UnbindTopic) -> DeviceAnswer {
+    pub(in crate::applied) fn unbind_topic(
+        &mut self,
+        command: &UnbindTopic,
+        effects: &mut Effects,
+    ) -> Result<DeviceAnswer, Refusal> {
         let mut after = Bindings::clone(&self.devices.bindings);
-        match after.topics.remove(&command.topic) {
-            Some(_) => self.set_bindings(after),
-            None => DeviceAnswer::Changed(false),
+        let Some(binding) = after.topics.remove(&command.topic) else {
+            return Ok(DeviceAnswer::Changed(false));
+        };
+        after.closed.extend(self.closed(&binding, &command.topic));
+        let answer = self.set_bindings(after);
+        if answer != DeviceAnswer::Full && self.keeps_device_backlogs() {
+            self.move_shares_to_default(&command.topic, effects)?;
         }
+        Ok(answer)
+    }
+
+    pub(in crate::applied) fn settle_streams(&mut self, command: &SettleStreams) -> DeviceAnswer {
+        let mut after = Bindings::clone(&self.devices.bindings);
+        after.closed.retain(|closed| !command.finished.contains(closed));
+        for closed in after.closed.iter_mut().filter(|closed| closed.end == ClosedStream::END_UNKNOWN) {
+            closed.end = command.ends.get(&closed.stream.id).copied().unwrap_or(closed.end);
+        }
+        if after == *self.devices.bindings { DeviceAnswer::Changed(false) } else { self.set_bindings(after) }
+    }
+
+    fn closed(&self, binding: &Binding, level: &str) -> Vec<ClosedStream> {
+        if !self.keeps_device_backlogs() || self.devices.sessions.by_epoch.is_empty() {
+            return Vec::new();
+        }
+        let close = |stream: &Stream| {
+            let end = if stream.is_in_home {
+                self.range(TopicId(stream.topic_id), stream.queue)?.max
+            } else {
+                ClosedStream::END_UNKNOWN
+            };
+            let last_share = self.devices.counters.last_share;
+            (end > stream.first).then(|| ClosedStream {
+                stream: stream.clone(),
+                level: level.to_owned(),
+                end,
+                last_share,
+            })
+        };
+        binding.streams.iter().filter_map(close).collect()
     }
 
     fn set_bindings(&mut self, bindings: Bindings) -> DeviceAnswer {
+        if bindings.closed.len() > CLOSED_STREAMS_MAX {
+            return DeviceAnswer::Full;
+        }
         self.devices.bindings = Arc::new(Bindings { version: self.applying_index.get(), ..bindings });
         self.dirty.insert(RecordKey::Bindings(Alone));
         DeviceAnswer::Changed(true)
+    }
+}
+
+/// When a topic is bound again, no offset may belong to both an old and a new stream.
+fn end_before_successors(bindings: &mut Bindings, topic: &str) {
+    for new in &bindings.topics[topic].streams {
+        for ClosedStream { stream: old, end, .. } in &mut bindings.closed {
+            if (&old.group, old.topic_id, old.queue) == (&new.group, new.topic_id, new.queue) {
+                *end = new.first.min(*end);
+            }
+        }
     }
 }

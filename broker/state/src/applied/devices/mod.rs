@@ -1,6 +1,6 @@
 //! Device sessions, retained messages, bindings and shares ([`ledgermq_common::devices`], ADR 0076).
 //!
-//! Only the home has these records, except the last one.
+//! Only the home has these records, except the last two.
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
@@ -10,6 +10,7 @@
 //! | `DeviceCounters` | `s` 4 | [`Counters`] |
 //! | `Share` | `s` 5, number u64 | its consumer group, and how many sessions subscribe to it |
 //! | `ShareGroup` | `s` 6, consumer group u32 | the number of the share that it was started for |
+//! | `SessionRetention` | `s` 7 | how long each bound topic keeps its messages for sessions |
 //!
 //! Invariants:
 //! - A command of a connection changes nothing unless its epoch is that of a connected session, and its sequence
@@ -20,6 +21,7 @@
 mod bindings;
 mod publishing;
 mod retained;
+mod retention;
 mod sessions;
 mod shares;
 mod subscriptions;
@@ -28,12 +30,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ledgermq_common::devices::{Bindings, NotStored, Subscription};
+use ledgermq_common::features;
 
 pub use self::retained::Retained;
 use self::retained::RetainedTable;
 pub use self::sessions::DeviceSession;
 use self::sessions::Sessions;
 use self::shares::Shares;
+use crate::applied::Applied;
 use crate::encoded::encoded_fields;
 use crate::records::alone;
 
@@ -44,6 +48,14 @@ pub(crate) struct Devices {
     pub(crate) bindings: Arc<Bindings>,
     pub(crate) shares: Shares,
     pub(crate) counters: Counters,
+    /// Seconds, by the name of the topic.
+    pub(crate) retention: BTreeMap<String, u32>,
+}
+
+impl Applied {
+    fn keeps_device_backlogs(&self) -> bool {
+        self.feature_level() >= features::DEVICE_BACKLOGS
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -57,6 +69,7 @@ encoded_fields!(Counters { last_share, not_retained });
 
 alone! { Bindings: b"s\x03", Arc<Bindings>, devices.bindings }
 alone! { DeviceCounters: b"s\x04", Counters, devices.counters }
+alone! { SessionRetention: b"s\x07", BTreeMap<String, u32>, devices.retention }
 
 /// What a command about devices did.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -68,7 +68,7 @@ impl Applied {
     ) -> DeviceAnswer {
         let mut stored = Vec::new();
         for (index, (&epoch, (topic, will))) in command.head.epochs.iter().zip(&command.records).enumerate() {
-            if self.has_due_will(epoch) && self.store_will(*topic, will, effects) {
+            if self.has_due_will(epoch) && self.store_will(epoch, *topic, will, effects) {
                 if !defects::is_active(Defect::WillTwice) {
                     self.remove_will(epoch);
                 }
@@ -86,16 +86,31 @@ impl Applied {
     /// `false`: its topic was deleted after the leader looked.
     pub(super) fn store_will(
         &mut self,
+        epoch: u64,
         topic: TopicId,
         will: &AppendedMessage,
         effects: &mut Effects,
     ) -> bool {
         let has_queue = self.has_queue_of(topic, will);
         if has_queue {
-            self.retain_or_count(topic, will);
+            if !self.is_will_outdated(epoch) {
+                self.retain_or_count(topic, will);
+            }
             self.store_device_message(topic, will, effects);
         }
         has_queue
+    }
+
+    /// The will of a lost node's connection is late. It must not replace a value that another client has retained
+    /// meanwhile, which is usually the same device under a new client id.
+    fn is_will_outdated(&self, epoch: u64) -> bool {
+        let (session, retained) = (self.devices.sessions.by_epoch.get(&epoch), &self.devices.retained);
+        let is_outdated = session.and_then(|session| {
+            let value =
+                retained.values.get(retained.by_subject.get(&session.will.as_ref()?.message.subject)?)?;
+            Some(value.stored_at >= session.node_heard_at? && value.message.publisher != session.client_id)
+        });
+        is_outdated == Some(true)
     }
 
     fn has_queue_of(&self, topic: TopicId, message: &AppendedMessage) -> bool {

@@ -16,11 +16,13 @@ use ledgermq_common::devices::{
 };
 
 use super::DeviceAnswer;
+use super::retention::Readers;
+use super::subscriptions::forget_passed_options;
 use crate::applied::Applied;
 use crate::applied::apply::Effects;
 use crate::command::{ConnectDevice, DisconnectDevices, EndDeviceSession, ExpireDevices, ReportProgress};
 use crate::defects::{self, Defect};
-use crate::encoded::encoded_fields;
+use crate::encoded::extended_fields;
 use crate::records::{RecordKey, in_map};
 
 /// Estimates of memory, beside the lengths of texts. They decide what apply accepts, so they never change.
@@ -54,9 +56,11 @@ pub struct DeviceSession {
     /// The sequence number of the last change of subscriptions, and its log index.
     pub(super) subscribed: (u64, u64),
     pub(super) reported: u64,
+    /// If the last connection was lost with its node: when the leader last heard of that node.
+    pub(super) node_heard_at: Option<UnixMillis>,
 }
 
-encoded_fields!(DeviceSession {
+extended_fields!(DeviceSession {
     client_id,
     user,
     address,
@@ -73,8 +77,8 @@ encoded_fields!(DeviceSession {
     published,
     published_messages,
     not_stored,
-    subscribed,
-    reported
+    subscribed;
+    reported + { node_heard_at };
 });
 
 impl DeviceSession {
@@ -115,6 +119,8 @@ impl DeviceSession {
             + 2 * self.client_id.len()
             + subscriptions.iter().map(subscription_bytes).chain(in_flight).chain(will).sum::<usize>()
             + progress.cursors.len() * OFFSET_BYTES
+            + progress.scan.filter.len()
+            + progress.scan.after.len()
             + held_ids.len() * HELD_ID_BYTES
     }
 
@@ -126,11 +132,18 @@ impl DeviceSession {
             *cursor = offset.max(*cursor);
         }
         (own.in_flight, own.skipped) = (progress.in_flight, progress.skipped);
+        if progress.scan > own.scan {
+            own.scan = progress.scan;
+        }
     }
 }
 
 pub(super) fn subscription_bytes(subscription: &Subscription) -> usize {
-    2 * ITEM_BYTES + subscription.filter.len() + subscription.starts.len() * OFFSET_BYTES
+    let earlier = subscription.earlier.iter().map(|(_, ends)| ITEM_BYTES + ends.len() * OFFSET_BYTES);
+    2 * ITEM_BYTES
+        + subscription.filter.len()
+        + subscription.starts.len() * OFFSET_BYTES
+        + earlier.sum::<usize>()
 }
 
 /// All but `by_epoch` is derived.
@@ -144,6 +157,7 @@ pub(crate) struct Sessions {
     /// The other offline sessions, by their end.
     pub(crate) expiries: BTreeSet<(UnixMillis, u64)>,
     pub(crate) bytes: usize,
+    pub(crate) readers: Readers,
 }
 
 in_map! { DeviceSession: b"s\x01", u64 => Arc<DeviceSession>, devices.sessions.by_epoch, |applied, _, session| {
@@ -173,6 +187,7 @@ impl Sessions {
             self.expiries.insert((end, epoch));
         }
         self.bytes += session.bytes();
+        self.readers.add(session.expiry_s, &session.state.subscriptions);
         self.by_client.insert(session.client_id.clone(), epoch);
         self.by_epoch.insert(epoch, session);
     }
@@ -187,6 +202,7 @@ impl Sessions {
             self.expiries.remove(&(end, epoch));
         }
         self.bytes -= session.bytes();
+        self.readers.remove(session.expiry_s, &session.state.subscriptions);
         self.by_client.remove(&session.client_id);
         Some(session)
     }
@@ -239,7 +255,9 @@ impl Applied {
         }
         if old.is_will_due(now, head.clean_start) && !defects::is_active(Defect::WillLostInTakeover) {
             let is_settled = head.will_of == old.epoch
-                && records.first().is_none_or(|(topic, will)| self.store_will(*topic, will, effects));
+                && records
+                    .first()
+                    .is_none_or(|(topic, will)| self.store_will(old.epoch, *topic, will, effects));
             if !is_settled {
                 return DeviceAnswer::Stale;
             }
@@ -250,6 +268,7 @@ impl Applied {
             session.state = old.state.clone();
             let bindings = &self.devices.bindings;
             session.state.progress.cursors.retain(|stream, _| bindings.stream(*stream).is_some());
+            forget_passed_options(&mut session.state, bindings);
             if defects::is_active(Defect::HeldIdsForgotten) {
                 session.state.held_ids.clear();
             }
@@ -270,6 +289,7 @@ impl Applied {
             let mut session = DeviceSession::clone(&before);
             (session.is_connected, session.since) = (false, self.scalars.now);
             session.will.take_if(|_| !end.publishes_will);
+            session.node_heard_at = end.node_heard_at;
             // A session that was to end with its connection has reported no progress.
             if let Some(expiry_s) = end.expiry_s.filter(|_| session.expiry_s > 0) {
                 session.expiry_s = expiry_s;

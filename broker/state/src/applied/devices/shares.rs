@@ -5,9 +5,11 @@
 //! and the number decides which of the two commands wins, in whatever order they arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ledgermq_common::devices::{SHARES_MAX, Subscription};
-use ledgermq_common::{QueueId, QueueOffset};
+use ledgermq_common::subjects::DEFAULT_TOPIC;
+use ledgermq_common::{FeatureLevel, QueueId, QueueOffset, features};
 
 use super::DeviceAnswer;
 use crate::answer::{Answer, Refusal};
@@ -17,8 +19,11 @@ use crate::command::{
     CloseShare, ConsumerGroupSettings, CreateConsumerGroup, DeleteConsumerGroup, OpenShare, ResetProgress,
 };
 use crate::encoded::encoded_fields;
-use crate::names::{ConsumerGroupId, ResetId};
+use crate::names::{ConsumerGroupId, ResetId, TopicId};
 use crate::records::{Alone, RecordKey, in_map};
+
+/// A device cannot reject a message, so a failed attempt is only a lost connection. RocketMQ's tools read an i32.
+const UNLIMITED_ATTEMPTS: u32 = i32::MAX as u32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Share {
@@ -102,17 +107,69 @@ impl Applied {
         }
         self.devices.shares.groups.insert(id, command.number);
         self.dirty.insert(RecordKey::ShareGroup(id));
+        self.lift_attempts_of(id);
         for name in &command.topics {
-            let Some(&topic) = self.topic_names.get(name.as_str()) else { continue };
-            let queues = self.topics.get(&topic).map_or(0, |topic| topic.settings.queues);
-            let stable_end = |queue| Some((queue, QueueOffset(self.queue_bounds(topic, queue)?.stable_end)));
-            let queues = (0..queues).map(QueueId).filter_map(stable_end).collect();
-            self.reset_progress(
-                &ResetProgress { consumer_group: id, topic, queues, id: ResetId::default() },
-                effects,
-            )?;
+            if let Some(&topic) = self.topic_names.get(name.as_str()) {
+                self.start_at_ends(id, topic, effects)?;
+            }
         }
         Ok(DeviceAnswer::Changed(true))
+    }
+
+    /// The shares that began while the topic was bound continue at the end of the default topic.
+    pub(super) fn move_shares_to_default(
+        &mut self,
+        unbound: &str,
+        effects: &mut Effects,
+    ) -> Result<(), Refusal> {
+        let [Some(from), Some(to)] = [unbound, DEFAULT_TOPIC].map(|name| self.topic_names.get(name).copied())
+        else {
+            return Ok(());
+        };
+        let reads = |id, topic| self.subscriptions.contains_key(&(id, topic));
+        let moved: Vec<_> = self
+            .devices
+            .shares
+            .groups
+            .keys()
+            .copied()
+            .filter(|id| reads(*id, from) && !reads(*id, to))
+            .collect();
+        moved.into_iter().try_for_each(|id| self.start_at_ends(id, to, effects))
+    }
+
+    fn start_at_ends(
+        &mut self,
+        consumer_group: ConsumerGroupId,
+        topic: TopicId,
+        effects: &mut Effects,
+    ) -> Result<(), Refusal> {
+        let queues = self.topics.get(&topic).map_or(0, |topic| topic.settings.queues);
+        let stable_end = |queue| Some((queue, QueueOffset(self.queue_bounds(topic, queue)?.stable_end)));
+        let queues = (0..queues).map(QueueId).filter_map(stable_end).collect();
+        self.reset_progress(&ResetProgress { consumer_group, topic, queues, id: ResetId::default() }, effects)
+            .map(drop)
+    }
+
+    /// For the shares that began at a lower feature level.
+    pub(in crate::applied) fn lift_attempts_of_shares(&mut self, level_before: FeatureLevel) {
+        if level_before >= features::DEVICE_BACKLOGS {
+            return;
+        }
+        for id in Vec::from_iter(self.devices.shares.groups.keys().copied()) {
+            self.lift_attempts_of(id);
+        }
+    }
+
+    /// Settings that an operator has changed stay.
+    fn lift_attempts_of(&mut self, id: ConsumerGroupId) {
+        if self.keeps_device_backlogs()
+            && let Some(group) = self.consumer_groups.get_mut(&id)
+            && group.settings == ConsumerGroupSettings::default()
+        {
+            Arc::make_mut(group).settings.attempts_max = UNLIMITED_ATTEMPTS;
+            self.dirty.insert(RecordKey::ConsumerGroup(id));
+        }
     }
 
     pub(in crate::applied) fn close_share(&mut self, command: CloseShare) -> DeviceAnswer {

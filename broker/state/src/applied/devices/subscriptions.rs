@@ -2,11 +2,12 @@
 //!
 //! A subscription starts at the ends of the streams in the entry that makes it. Retained messages up to that entry
 //! are sent to it, and later ones arrive through the streams, so none is missed or sent twice. Subscribing to the same
-//! filter again replaces only the options. The end of a stream is its last stable offset, so a transaction that
-//! commits later is delivered whole.
+//! filter again replaces only the options, and only for later messages. The end of a stream is its last stable offset,
+//! so a transaction that commits later is delivered whole.
 
 use ledgermq_common::devices::{
-    Offsets, SUBSCRIPTIONS_PER_SESSION_MAX, Stream, Subscription, SubscriptionOptions,
+    Bindings, Offsets, SHARES_PER_SESSION_MAX, SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_PER_SESSION_MAX,
+    SessionState, Stream, Subscription, SubscriptionOptions,
 };
 use ledgermq_common::subjects::share_group;
 
@@ -17,6 +18,25 @@ use crate::command::ChangeSubscriptions;
 use crate::defects::{self, Defect};
 use crate::names::TopicId;
 
+/// Below [`DEVICE_BACKLOGS`](ledgermq_common::features::DEVICE_BACKLOGS).
+const FORMER_SUBSCRIPTIONS_MAX: usize = 256;
+/// Of one subscription. Beyond it, the two oldest become one that delivers what either would.
+const EARLIER_OPTIONS_MAX: usize = 4;
+
+/// Drops the replaced options that apply to no message which the session still needs.
+pub(super) fn forget_passed_options(state: &mut SessionState, bindings: &Bindings) {
+    if state.subscriptions.iter().all(|of| of.earlier.is_empty()) {
+        return;
+    }
+    let needed: Offsets =
+        bindings.readable().filter_map(|of| Some((of.id, state.oldest_needed(of)?))).collect();
+    for subscription in &mut state.subscriptions {
+        subscription
+            .earlier
+            .retain(|(_, ends)| ends.iter().any(|(id, end)| needed.get(id).is_some_and(|at| at < end)));
+    }
+}
+
 impl Applied {
     pub(in crate::applied) fn change_subscriptions(&mut self, command: &ChangeSubscriptions) -> DeviceAnswer {
         let Some(session) = self.devices.sessions.connected(command.epoch) else {
@@ -24,10 +44,12 @@ impl Applied {
         };
         let (mut subscriptions, (sequence, mut as_of)) =
             (session.state.subscriptions.clone(), session.subscribed);
+        let expiry_s = session.expiry_s;
         if command.sequence > sequence {
             if !command.add.is_empty() && command.bindings_version != self.devices.bindings.version {
                 return DeviceAnswer::Stale;
             }
+            self.devices.sessions.readers.remove(expiry_s, &subscriptions);
             let removed: Vec<Subscription>;
             (removed, subscriptions) =
                 subscriptions.into_iter().partition(|it| command.remove.contains(&it.filter));
@@ -36,6 +58,12 @@ impl Applied {
                 self.subscribe(&mut subscriptions, filter, *options, &command.ends);
             }
             as_of = self.applying_index.get();
+            for (filter, _) in command.wants_retained.iter().filter_map(|at| command.add.get(*at as usize)) {
+                if let Some(made) = subscriptions.iter_mut().find(|made| made.filter == *filter) {
+                    made.retained_as_of = as_of;
+                }
+            }
+            self.devices.sessions.readers.add(expiry_s, &subscriptions);
             self.change_session(command.epoch, |session| {
                 session.subscribed = (command.sequence, as_of);
                 session.state.subscriptions = subscriptions.clone();
@@ -56,16 +84,23 @@ impl Applied {
         if defects::is_active(Defect::ResubscribeSkips) {
             all.retain(|known| known.filter != filter);
         }
+        let mut new = Subscription { filter: filter.to_owned(), options, ..Subscription::default() };
+        let streams = self.devices.bindings.readable().filter(|stream| new.start(stream).is_some());
+        new.starts = streams.filter_map(|stream| Some((stream.id, self.end_of(stream, ends)?))).collect();
         if let Some(known) = all.iter_mut().find(|known| known.filter == filter) {
-            known.options = options;
+            let old = std::mem::replace(&mut known.options, options);
+            let is_changed = old != SubscriptionOptions { identifier: old.identifier, ..options };
+            if is_changed && !new.starts.is_empty() && self.keeps_device_backlogs() {
+                known.earlier.push((old, new.starts));
+            }
+            if known.earlier.len() > EARLIER_OPTIONS_MAX {
+                let (oldest, _) = known.earlier.remove(0);
+                let (next, _) = &mut known.earlier[0];
+                (next.qos, next.no_local) = (next.qos.max(oldest.qos), next.no_local && oldest.no_local);
+            }
             return;
         }
-        let mut new = Subscription { filter: filter.to_owned(), options, ..Subscription::default() };
-        let streams = self.devices.bindings.streams().filter(|stream| new.start(stream).is_some());
-        new.starts = streams.filter_map(|stream| Some((stream.id, self.end_of(stream, ends)?))).collect();
-        if all.len() >= SUBSCRIPTIONS_PER_SESSION_MAX
-            || !self.devices.sessions.has_room(subscription_bytes(&new))
-        {
+        if !self.has_room_for(&new, all) {
             return;
         }
         if let Some(consumer_group) = share_group(filter) {
@@ -75,8 +110,22 @@ impl Applied {
         all.push(new);
     }
 
+    fn has_room_for(&self, new: &Subscription, all: &[Subscription]) -> bool {
+        let fits = if self.keeps_device_backlogs() {
+            let after = || all.iter().chain([new]);
+            all.len() < SUBSCRIPTIONS_PER_SESSION_MAX
+                && after().map(subscription_bytes).sum::<usize>() <= SUBSCRIPTIONS_BYTES_MAX
+                && (!new.is_shared() || after().filter(|of| of.is_shared()).count() <= SHARES_PER_SESSION_MAX)
+        } else {
+            all.len() < FORMER_SUBSCRIPTIONS_MAX
+        };
+        fits && self.devices.sessions.has_room(subscription_bytes(new))
+    }
+
     fn end_of(&self, stream: &Stream, ends: &Offsets) -> Option<u64> {
-        if stream.is_in_home {
+        if let Some(end) = self.devices.bindings.closed_at(stream.id) {
+            Some(end)
+        } else if stream.is_in_home {
             let (topic, queue) = (TopicId(stream.topic_id), stream.queue);
             self.range(topic, queue).map(|range| self.stable_end(topic, queue, range))
         } else {
