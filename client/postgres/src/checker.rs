@@ -16,7 +16,7 @@ use ledgermq_client::{Outcome, ReceivedHalf};
 use sqlx::PgPool;
 
 use crate::error::sqlstate;
-use crate::marker::{Marker, PROPERTY};
+use crate::marker::{Marker, PROPERTY, database_identity};
 
 const CONNECTIONS_MAX: u32 = 2;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,8 +24,11 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '50ms'";
 const PROBE: &str = "
     INSERT INTO ledgermq.sent_messages (id, topic, message_id) VALUES ($1::uuid, '', '') ON CONFLICT DO NOTHING";
-const STATE: &str =
-    "SELECT database_id::text, (extract(epoch FROM purged_through) * 1000000)::bigint FROM ledgermq.state";
+const STATE: &str = concat!(
+    "SELECT ",
+    database_identity!(),
+    ", (extract(epoch FROM purged_through) * 1000000)::bigint FROM ledgermq.state"
+);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// How a [`Producer`](crate::Producer) has answered the broker's checks since it was created.
@@ -115,7 +118,7 @@ impl Checker {
         transaction.rollback().await?;
         Ok(if inserted == 0 {
             Finding::Committed
-        } else if database_id != marker.database_id {
+        } else if !marker.is_of(&database_id) {
             Finding::Unknown("the message was sent from another database".to_owned())
         } else if marker.created_at_us <= purged_through_us {
             let reason = "its marker may have been purged; decide it with `ledgermq admin transaction`";

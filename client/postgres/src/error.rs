@@ -5,8 +5,8 @@ use ledgermq_client::{EndTransactionError, SendError};
 /// The result of an operation of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why an operation failed. Only [`CommitUnknown`](Self::CommitUnknown) and [`NotPublished`](Self::NotPublished) can
-/// follow a transaction that committed.
+/// Why an operation failed. Only [`CommitUnknown`](Self::CommitUnknown), [`NotPublished`](Self::NotPublished) and
+/// [`TransactionEnded`](Self::TransactionEnded) can follow a transaction that committed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -46,6 +46,13 @@ pub enum Error {
     /// [`Inbox::record`](crate::Inbox::record) was called outside a transaction.
     #[error("a received message must be recorded in the transaction that applies it; call begin first")]
     NoTransaction,
+    /// A COMMIT or ROLLBACK statement, or a cancelled savepoint, has ended the transaction. Its messages follow that
+    /// outcome, and statements after it were committed one by one.
+    #[error(
+        "the database transaction was ended by a statement or a cancelled savepoint, and later statements ran outside \
+         it; look for their changes before retrying it"
+    )]
+    TransactionEnded,
 }
 
 /// Returns the SQLSTATE of an error that the server reported.

@@ -38,6 +38,7 @@
 //! | The connection fails during COMMIT | `commit` looks for the marker. It returns [`Error::CommitUnknown`] if the outcome is still open, and a later check decides. |
 //! | COMMIT fails, for example with a serialization failure | The message is rolled back. A retry has a new marker, so it can use the same message id. |
 //! | An earlier statement failed, so COMMIT would silently roll back | `commit` returns an error, and the message is rolled back. |
+//! | The transaction has ended without `commit` or `rollback` | `send`, `savepoint` and `commit` return [`Error::TransactionEnded`]. |
 //! | A savepoint is rolled back | Its markers go with it, and its messages are rolled back. |
 //! | A send fails or is cancelled | The transaction can no longer commit. |
 //! | The broker is unreachable after COMMIT | `commit` succeeds, and a check commits the message. |

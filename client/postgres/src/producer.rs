@@ -9,6 +9,7 @@ use sqlx::PgPool;
 
 use crate::checker::{CheckCounts, Checker};
 use crate::error::{Error, Result};
+use crate::marker::SET_OPEN;
 use crate::schema;
 use crate::transaction::Transaction;
 
@@ -49,11 +50,13 @@ impl Producer {
 
     /// Begins a database transaction on a connection of the pool.
     pub async fn begin(&self) -> Result<Transaction> {
-        Ok(Transaction::new(self.pool.begin().await?, self.clone()))
+        self.begin_with("BEGIN").await
     }
 
     /// Begins a database transaction with a statement such as `BEGIN ISOLATION LEVEL SERIALIZABLE`.
     pub async fn begin_with(&self, statement: impl Into<Cow<'static, str>>) -> Result<Transaction> {
+        // The line break ends a comment.
+        let statement = format!("{}\n; {SET_OPEN}", statement.into());
         Ok(Transaction::new(self.pool.begin_with(statement).await?, self.clone()))
     }
 

@@ -117,15 +117,18 @@ impl Transaction {
 
     /// Also fails for an aborted transaction, whose COMMIT PostgreSQL would turn into a rollback without an error.
     async fn remaining_markers(&mut self) -> Result<BTreeSet<usize>> {
-        if self.sends.is_incomplete {
-            return Err(Error::IncompleteSend);
+        match Marker::remaining(&mut self.database).await {
+            Err(Error::TransactionEnded) => Err(Error::TransactionEnded),
+            _ if self.sends.is_incomplete => Err(Error::IncompleteSend),
+            remaining => remaining,
         }
-        Ok(Marker::remaining(&mut self.database).await?)
     }
 }
 
 impl<'t> Savepoint<'t> {
     async fn new(connection: &'t mut PgConnection, sends: &'t mut Sends) -> Result<Self> {
+        // If SAVEPOINT fails, sqlx rolls back the enclosing transaction, and later statements would commit one by one.
+        Marker::remaining(connection).await?;
         Ok(Self { database: connection.begin().await?, sends })
     }
 

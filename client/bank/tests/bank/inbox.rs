@@ -73,6 +73,29 @@ async fn a_message_is_new_until_a_transaction_that_recorded_it_commits() {
     assert!(is_new(&pool, "billing", &message("refunds", "1", "a")).await, "another topic");
     assert!(is_new(&pool, "billing", &message("orders", "1", "b")).await, "another body");
 
+    let with = |change: fn(&mut ReceivedMessage)| {
+        let mut other = message("orders", "1", "a");
+        change(&mut other);
+        other
+    };
+    for other in [
+        with(|other| other.tag = Some("paid".into())),
+        with(|other| other.keys = vec!["paid".into()]),
+        with(|other| other.properties = [("state".into(), "paid".into())].into()),
+    ] {
+        assert!(is_new(&pool, "billing", &other).await, "loss of {other:?}");
+        assert!(!is_new(&pool, "billing", &other).await, "duplicate of {other:?}");
+    }
+    let traced = with(|other| other.properties = [("traceparent".into(), "00-1".into())].into());
+    assert!(!is_new(&pool, "billing", &traced).await, "duplicate with another trace");
+
+    // An earlier release and this one see each other's records.
+    let earlier = "INSERT INTO ledgermq.received_messages
+        SELECT 'billing', 'orders', unnest(ARRAY['1', '3']), decode(md5('a'), 'hex') ON CONFLICT DO NOTHING";
+    assert_eq!(pool.execute(earlier).await.unwrap().rows_affected(), 1);
+    let tagged = ReceivedMessage { tag: Some("paid".into()), ..message("orders", "3", "a") };
+    assert!(!is_new(&pool, "billing", &tagged).await, "duplicate after an upgrade");
+
     // More than one batch of old records.
     let old = "INSERT INTO ledgermq.received_messages SELECT 'old', 't', generate_series(1, 10001), '', now() - interval '2 days'";
     pool.execute(old).await.unwrap();

@@ -306,3 +306,38 @@ async fn a_check_is_not_answered_without_evidence() {
     admin.end_transaction(commit).await.unwrap();
     shop.assert_orders(&["committed", "purged"]).await;
 }
+
+#[tokio::test]
+async fn only_the_transaction_that_began_commits_and_only_its_database_rolls_back() {
+    let Some(shop) = Shop::start().await else { return };
+    let producer = shop.producer(shop.pool.clone()).await;
+
+    let mut aborted = place(&producer, "aborted").await;
+    aborted.execute("SELECT 1 / 0").await.unwrap_err();
+    aborted.savepoint().await.unwrap_err();
+    aborted.execute("INSERT INTO orders VALUES ('outside')").await.unwrap_err();
+    aborted.commit().await.unwrap_err();
+
+    let mut ended = place(&producer, "ended").await;
+    ended.execute("ROLLBACK").await.unwrap();
+    assert!(matches!(ended.send(order("late")).await, Err(Error::TransactionEnded)));
+    assert!(matches!(ended.commit().await, Err(Error::TransactionEnded)));
+
+    let mut replaced = place(&producer, "replaced").await;
+    replaced.execute("ROLLBACK; BEGIN").await.unwrap();
+    assert!(matches!(replaced.commit().await, Err(Error::TransactionEnded)));
+    all_decided(&shop.cluster).await;
+
+    let copy = PgPool::connect(&shop.postgres.create_database().await).await.unwrap();
+    create_schema(&copy).await.unwrap();
+    let id = sqlx::query_scalar("SELECT database_id::text FROM ledgermq.state");
+    let id: String = id.fetch_one(&shop.pool).await.unwrap();
+    sqlx::query("UPDATE ledgermq.state SET database_id = $1::uuid").bind(id).execute(&copy).await.unwrap();
+    let running = place(&producer, "kept").await;
+    producer.close().await;
+    let neighbour = shop.producer(copy).await;
+    eventually("a check in the copy", async || neighbour.check_counts() != Default::default()).await;
+    assert_eq!(neighbour.check_counts().rolled_back, 0, "loss of the original's message");
+    running.commit().await.unwrap();
+    shop.assert_orders(&["kept"]).await;
+}

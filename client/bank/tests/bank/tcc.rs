@@ -31,7 +31,9 @@ async fn inject(bank: &Bank, step: &str, transfer: &Value) {
         half.commit().await.unwrap();
         (&bank.members, half.receipt.message_id.clone())
     };
-    let query = format!("SELECT count(*) FROM ledgermq.received_messages WHERE message_id = '{id}'");
+    let query = format!(
+        "SELECT count(*) FROM ledgermq.received_messages WHERE message_id = '{id}' AND length(body_md5) = 16"
+    );
     eventually(step, async || number(database, &query).await == 1).await;
 }
 
