@@ -7,7 +7,7 @@ use std::str::FromStr;
 use crate::error::AccessPointSyntaxError;
 
 /// More than a cluster has nodes; a longer list is a mistake.
-const ACCESS_POINTS_MAX: usize = 64;
+pub(crate) const ACCESS_POINTS_MAX: usize = 64;
 
 /// The address of a node's client port, parsed from `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]

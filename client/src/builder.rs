@@ -72,13 +72,15 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets RocketMQ's resource namespace, which is empty by default.
+    /// Sets RocketMQ's resource namespace, which is empty by default. LedgerMQ ignores it: all namespaces share their
+    /// topics and consumer groups.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.options.namespace = namespace.into();
         self
     }
 
-    /// Sets the id of all producers and consumers of the client. By default each has a unique id.
+    /// Sets the id of the client's first producer or consumer. Further ones get `ID@2`, `ID@3` and so on, so that they
+    /// are independent. By default each has a random id.
     pub fn client_id(mut self, id: impl Into<String>) -> Self {
         self.options.client_id = Some(id.into());
         self

@@ -66,6 +66,12 @@ impl Client {
         monitor: Arc<Monitor>,
     ) -> Result<Self, ConnectError> {
         let points: AccessPoints = access_points.parse()?;
+        if !options.namespace.is_empty() {
+            tracing::warn!(
+                namespace = options.namespace,
+                "LedgerMQ ignores the namespace; to separate topics and consumer groups, give them different names"
+            );
+        }
         let connections = Arc::new(Connections::new(&points, &options, identity, monitor)?);
         let started = Instant::now();
         let deadline = started + options.total_deadline;
@@ -73,7 +79,12 @@ impl Client {
         loop {
             let point = connections.preferred();
             attempts += 1;
-            let error = match connections.get(point).await {
+            // A deadline of zero asks for one attempt.
+            let connected = match options.total_deadline {
+                Duration::ZERO => connections.get(point).await,
+                _ => connections.get_by(point, deadline).await,
+            };
+            let error = match connected {
                 Ok(_) => return Ok(Self { connections, options }),
                 Err(error) => error,
             };

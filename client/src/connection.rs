@@ -3,24 +3,27 @@
 //!
 //! tonic's own channel would retry a dead address while another is alive.
 //!
+//! A name is resolved for each dial, and has as many access points as it has had addresses of one family.
+//!
 //! | Failure | What happens |
 //! |---|---|
 //! | connection refused, reset, GOAWAY | the next caller dials; [`Connections::turn_away`] moves all to the next access point |
 //! | host gone silently | HTTP/2 pings end the connection ([`crate::transport`]) |
 //! | process stopped | requests time out one by one; the first to do so turns all others away |
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::access_point::{AccessPoint, AccessPoints};
+use crate::access_point::{ACCESS_POINTS_MAX, AccessPoint, AccessPoints};
 use crate::error::{TlsSetupError, UnreachableAccessPoint};
 use crate::hedging::Hedging;
 use crate::monitor::{ConnectionEvent, Counters, Monitor};
@@ -30,7 +33,9 @@ use crate::tls::{self, Identity};
 use crate::transport::LiveConnection;
 
 pub(crate) struct Connections {
-    points: Vec<Point>,
+    /// Only grows, so a number keeps its meaning.
+    points: RwLock<Vec<Arc<Point>>>,
+    sessions: AtomicUsize,
     began: Instant,
     preferred: AtomicUsize,
     next_lane: AtomicUsize,
@@ -49,6 +54,8 @@ pub(crate) struct Room<'c> {
 
 struct Point {
     address: AccessPoint,
+    /// The address that was dialled last.
+    resolved: Mutex<Option<SocketAddr>>,
     lanes: Vec<Lane>,
     /// When it answered last, in microseconds from `began` on.
     answered_at_us: AtomicU64,
@@ -58,8 +65,8 @@ struct Point {
 #[derive(Default)]
 struct Lane {
     live: Mutex<Option<LiveConnection>>,
-    /// Held while dialling, so that a crowd of callers makes one connection.
-    dialling: tokio::sync::Mutex<()>,
+    /// Held while dialling, so that a crowd of callers makes one connection, or shares one failure.
+    dialling: tokio::sync::Mutex<Option<(Instant, UnreachableAccessPoint)>>,
 }
 
 impl Connections {
@@ -70,16 +77,9 @@ impl Connections {
         monitor: Arc<Monitor>,
     ) -> Result<Self, TlsSetupError> {
         let lanes = options.connections_per_access_point.max(1);
-        let points = points
-            .iter()
-            .map(|address| Point {
-                address: address.clone(),
-                lanes: std::iter::repeat_with(Lane::default).take(lanes).collect(),
-                answered_at_us: AtomicU64::new(0),
-            })
-            .collect();
         Ok(Self {
-            points,
+            points: RwLock::new(points.iter().map(|address| Point::new(address, lanes)).collect()),
+            sessions: AtomicUsize::new(0),
             began: Instant::now(),
             preferred: AtomicUsize::new(0),
             next_lane: AtomicUsize::new(0),
@@ -101,7 +101,12 @@ impl Connections {
     }
 
     pub fn access_points(&self) -> usize {
-        self.points.len()
+        self.points.read().len()
+    }
+
+    /// Numbers the sessions of the client, from 1.
+    pub fn next_session(&self) -> usize {
+        self.sessions.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// The number of the access point that requests go to now.
@@ -111,7 +116,7 @@ impl Connections {
 
     /// Makes the next access point the preferred one, unless another caller did so already.
     pub fn turn_away(&self, from: usize) {
-        let next = (from + 1) % self.points.len();
+        let next = (from + 1) % self.access_points();
         let turned = self.preferred.compare_exchange(from, next, Ordering::Relaxed, Ordering::Relaxed);
         if turned.is_ok() && next != from {
             let (from, to) = (self.point(from).address.clone(), self.point(next).address.clone());
@@ -130,8 +135,9 @@ impl Connections {
     }
 
     /// Numbers beyond the last begin with the first again.
-    fn point(&self, number: usize) -> &Point {
-        &self.points[number % self.points.len()]
+    fn point(&self, number: usize) -> Arc<Point> {
+        let points = self.points.read();
+        Arc::clone(&points[number % points.len()])
     }
 
     fn us_since_began(&self, at: Instant) -> u64 {
@@ -157,9 +163,23 @@ impl Connections {
     /// Forgets the connections to an access point that does not answer; requests in flight on them
     /// still end by themselves.
     pub fn forget(&self, point: usize) {
-        for lane in self.points.get(point).map_or(&[][..], |point| &point.lanes) {
+        for lane in &self.point(point).lanes {
             lane.live.lock().take();
         }
+    }
+
+    pub async fn get_by(
+        &self,
+        point: usize,
+        deadline: Instant,
+    ) -> Result<LiveConnection, UnreachableAccessPoint> {
+        tokio::time::timeout_at(deadline, self.get(point)).await.unwrap_or_else(|_| {
+            let access_point = self.point(point).address.to_string();
+            Err(UnreachableAccessPoint {
+                access_point,
+                reason: "connect timed out at the deadline".to_owned(),
+            })
+        })
     }
 
     pub async fn get(&self, point: usize) -> Result<LiveConnection, UnreachableAccessPoint> {
@@ -169,33 +189,71 @@ impl Connections {
             return Ok(live);
         }
         // Boxed, or every request would carry the room for a TLS handshake.
-        Box::pin(self.open(point, lane)).await
+        Box::pin(self.open(&point, lane)).await
     }
 
     async fn open(&self, point: &Point, lane: &Lane) -> Result<LiveConnection, UnreachableAccessPoint> {
-        let _dialling = lane.dialling.lock().await;
+        let asked_at = Instant::now();
+        let mut last_failure = lane.dialling.lock().await;
         if let Some(live) = lane.open() {
             return Ok(live);
+        }
+        if let Some((_, failure)) = last_failure.as_ref().filter(|(failed_at, _)| *failed_at > asked_at) {
+            return Err(failure.clone());
         }
         let unreachable = |reason: String| {
             let access_point = point.address.clone();
             self.monitor.report(ConnectionEvent::ConnectFailed { access_point, reason: reason.clone() });
             UnreachableAccessPoint { access_point: point.address.to_string(), reason }
         };
-        let live = tokio::time::timeout(self.connect_timeout, self.dial(&point.address))
+        let live = tokio::time::timeout(self.connect_timeout, self.dial(point))
             .await
-            .map_err(|_| {
-                unreachable(format!("connect timed out after {} ms", self.connect_timeout.as_millis()))
-            })?
-            .map_err(unreachable)?;
+            .unwrap_or_else(|_| {
+                Err(format!("connect timed out after {} ms", self.connect_timeout.as_millis()))
+            })
+            .map_err(unreachable)
+            .inspect_err(|failure| *last_failure = Some((Instant::now(), failure.clone())))?;
         *lane.live.lock() = Some(live.clone());
         Ok(live)
     }
 
-    async fn dial(&self, address: &AccessPoint) -> Result<LiveConnection, String> {
-        let tcp = TcpStream::connect((address.host.as_str(), address.port))
-            .await
-            .map_err(|error| error.to_string())?;
+    /// Adds access points for the further addresses of a name, and connects to the first address that accepts. Those
+    /// that the name's other access points use come last, and before them the one that this access point has lost.
+    async fn connect(&self, point: &Point, mut addresses: Vec<SocketAddr>) -> std::io::Result<TcpStream> {
+        {
+            let mut points = self.points.write();
+            let of_name = points.iter().filter(|other| other.address == point.address);
+            let used: Vec<_> = of_name.map(|other| *other.resolved.lock()).collect();
+            // A node may have one address of each family.
+            let v4 = addresses.iter().filter(|address| address.is_ipv4()).count();
+            let missing = v4.max(addresses.len() - v4).saturating_sub(used.len());
+            let count = (points.len() + missing).min(ACCESS_POINTS_MAX);
+            points.resize_with(count, || Point::new(&point.address, point.lanes.len()));
+            let own = *point.resolved.lock();
+            let is_connected = point.lanes.iter().any(|lane| lane.open().is_some());
+            addresses.sort_by_key(|address| match Some(*address) {
+                address if address == own && is_connected => 0,
+                address if !used.contains(&address) => 1,
+                address if address == own => 2,
+                _ => 3,
+            });
+        }
+        let mut failure = std::io::Error::other("the name has no address");
+        for address in addresses {
+            *point.resolved.lock() = Some(address);
+            match TcpStream::connect(address).await {
+                Ok(tcp) => return Ok(tcp),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn dial(&self, point: &Point) -> Result<LiveConnection, String> {
+        let address = &point.address;
+        let resolved = tokio::net::lookup_host((address.host.as_str(), address.port)).await;
+        let resolved = resolved.map_err(|error| error.to_string())?.collect();
+        let tcp = self.connect(point, resolved).await.map_err(|error| error.to_string())?;
         // A request is one small write; waiting to fill a packet would cost a round trip.
         tcp.set_nodelay(true).map_err(|error| error.to_string())?;
         let Some(config) = &self.tls else {
@@ -207,6 +265,17 @@ impl Connections {
             .await
             .map_err(|error| format!("TLS handshake: {error}"))?;
         handshake(stream, "https", address, &self.monitor).await
+    }
+}
+
+impl Point {
+    fn new(address: &AccessPoint, lanes: usize) -> Arc<Self> {
+        Arc::new(Self {
+            address: address.clone(),
+            resolved: Mutex::new(None),
+            lanes: std::iter::repeat_with(Lane::default).take(lanes).collect(),
+            answered_at_us: AtomicU64::new(0),
+        })
     }
 }
 
@@ -239,4 +308,24 @@ where
         monitor.report(ConnectionEvent::Disconnected { access_point, reason });
     });
     Ok(live)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn each_address_of_a_name_becomes_an_access_point() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listeners = [bind().await, bind().await, bind().await];
+        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let name = "localhost:1".parse().unwrap();
+        let connections = Connections::new(&name, &ClientOptions::default(), None, Arc::default()).unwrap();
+        for point in [0, 1, 2, 1] {
+            let tcp = connections.connect(&connections.point(point), addresses.to_vec()).await.unwrap();
+            assert_eq!((tcp.peer_addr().unwrap(), connections.access_points()), (addresses[point], 3));
+        }
+    }
 }

@@ -42,7 +42,8 @@ pub(crate) fn sign(credentials: &Credentials, headers: &mut MetadataMap) {
 pub struct ClientOptions {
     /// How connections are secured. The default is plaintext.
     pub tls: TlsMode,
-    /// RocketMQ's resource namespace, which is empty by default.
+    /// RocketMQ's resource namespace, which is empty by default. LedgerMQ ignores it: all namespaces share their
+    /// topics and consumer groups.
     pub namespace: String,
     /// The user that signs the requests. By default they are anonymous.
     pub credentials: Option<Credentials>,
@@ -55,7 +56,8 @@ pub struct ClientOptions {
     pub total_deadline: Duration,
     /// The number of HTTP/2 connections to each node. The default is 1.
     pub connections_per_access_point: usize,
-    /// The id of all producers and consumers of the client. By default each has a unique id.
+    /// The id of the client's first producer or consumer. Further ones get `ID@2`, `ID@3` and so on, so that they
+    /// are independent. By default each has a random id.
     pub client_id: Option<String>,
 }
 

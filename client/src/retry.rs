@@ -180,9 +180,9 @@ where
         let time = attempt_max.min(deadline.saturating_duration_since(Instant::now()));
         let began = Instant::now();
         let outcome = if hedged {
-            hedge(connections, point, time, &attempt, &mut attempts).await
+            hedge(connections, point, time, deadline, &attempt, &mut attempts).await
         } else {
-            one(connections, point, time, &attempt).await
+            one(connections, point, time, deadline, &attempt).await
         };
         drop(room);
         let outcome = match outcome {
@@ -250,19 +250,23 @@ where
     }
 }
 
-/// One attempt by one access point, dialling included.
+/// One attempt by one access point. Its `time` begins after dialling, and both end at the `deadline`.
 async fn one<R, F, Fut>(
     connections: &Connections,
     point: usize,
     time: Duration,
+    deadline: Instant,
     attempt: &Mutex<F>,
 ) -> Outcome<R>
 where
     F: FnMut(LiveConnection, Duration) -> Fut,
     Fut: Future<Output = Result<Verdict<R>, Status>>,
 {
-    let connection =
-        connections.get(point).await.map_err(|unreachable| Failed::Unreachable(unreachable.to_string()))?;
+    let connection = connections
+        .get_by(point, deadline)
+        .await
+        .map_err(|unreachable| Failed::Unreachable(unreachable.to_string()))?;
+    let time = time.min(deadline.saturating_duration_since(Instant::now()));
     // The closure is locked for making the attempt only, not for its time.
     let attempt = (attempt.lock())(connection, time);
     match tokio::time::timeout(time, attempt).await {
@@ -279,6 +283,7 @@ async fn hedge<R, F, Fut>(
     connections: &Connections,
     point: usize,
     time: Duration,
+    deadline: Instant,
     attempt: &Mutex<F>,
     attempts: &mut u32,
 ) -> Outcome<R>
@@ -287,7 +292,7 @@ where
     Fut: Future<Output = Result<Verdict<R>, Status>>,
 {
     let (began, overdue) = (Instant::now(), connections.hedging().overdue_after());
-    let mut first = pin!(one(connections, point, time, attempt));
+    let mut first = pin!(one(connections, point, time, deadline, attempt));
     tokio::select! {
         biased;
         outcome = &mut first => return heard(connections, point, outcome),
@@ -307,7 +312,7 @@ where
     };
     *attempts = attempts.saturating_add(1);
     connections.counters().retried();
-    let mut second = Box::pin(one(connections, point + 1, time, attempt));
+    let mut second = Box::pin(one(connections, point + 1, time, deadline, attempt));
     tokio::select! {
         biased;
         outcome = &mut first => match outcome {

@@ -58,7 +58,12 @@ pub(crate) struct Role {
 impl Session {
     /// A session that does not register with the cluster.
     pub fn new(connections: Arc<Connections>, options: ClientOptions, role: Role) -> Arc<Self> {
-        let client_id = options.client_id.clone().unwrap_or_else(new_client_id);
+        let client_id = match (&options.client_id, connections.next_session()) {
+            (None, _) => new_client_id(),
+            (Some(id), 1) => id.clone(),
+            // The cluster keeps leases and subscriptions by client id, and ends them together.
+            (Some(id), number) => format!("{id}@{number}"),
+        };
         let metadata = headers(&client_id, &options);
         Arc::new(Self {
             usual_headers: call_headers(&metadata, options.request_timeout),

@@ -105,3 +105,20 @@ async fn a_request_over_its_quota_waits_as_long_as_the_broker_says_and_fails_if_
     assert!(error.to_string().contains("quota produce:topic:t"), "{error}");
     assert_eq!(nodes.connections.counters().read().switches, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_wait_for_a_dial_end_at_their_deadline() {
+    // It never completes a TLS handshake.
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let points = silent.local_addr().unwrap().to_string().parse().unwrap();
+    let options = ClientOptions { tls: crate::TlsMode::Unverified, ..ClientOptions::default() };
+    let connections = Connections::new(&points, &options, None, std::sync::Arc::default()).unwrap();
+    let attempt = Duration::from_secs(3);
+    let deadline = Instant::now() + attempt;
+    let calls = (0..20).map(|_| {
+        let budget = Budget { operation: "send", deadline, attempt, hedged: true, line: Line::Sends };
+        call(&connections, budget, |_, _| async { Ok(Verdict::Done(())) })
+    });
+    assert!(join_all(calls).await.iter().all(Result::is_err));
+    assert!(deadline.elapsed() <= FAST, "{:?} late", deadline.elapsed());
+}

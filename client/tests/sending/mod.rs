@@ -164,3 +164,12 @@ async fn events_and_statistics_report_a_failover_and_the_end_of_a_connection() {
     let alive = || server.address.to_string();
     assert_eq!(seen, [("failed", dead), ("switched", alive()), ("connected", alive()), ("ended", alive())]);
 }
+
+#[tokio::test]
+async fn the_sessions_of_a_client_with_an_id_have_different_ids() {
+    let server = Server::start(&[]).await;
+    let client = Client::builder(server.address.to_string()).client_id("billing").connect().await.unwrap();
+    let consumers =
+        [(); 2].map(|()| client.simple_consumer(ledgermq_client::ConsumerOptions::new("workers")));
+    assert_eq!(consumers.each_ref().map(|consumer| consumer.client_id()), ["billing", "billing@2"]);
+}
