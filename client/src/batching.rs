@@ -126,7 +126,8 @@ impl BatchingProducerBuilder {
 /// - **Failures.** Each message has its own result. If the broker rejects a batch because of an invalid message,
 ///   the batch is split until only that message fails.
 /// - **Retries.** A batch is retried unchanged, so each message is stored once.
-/// - **Order.** Messages of one message group or lite topic are stored in the order in which their calls were
+/// - **Order.** Messages of one message group or lite topic, and other messages of a topic with the same keys, are
+///   stored in the order in which their calls were
 ///   first polled. If a batch fails with a retryable error, the messages that are queued behind it fail without
 ///   being sent. An invalid message does not stop its successors.
 /// - **Deadline.** The client's total deadline starts when a batch is ready to be sent. While other batches are being

@@ -3,8 +3,11 @@
 //! A *lane* is a sequence of batches whose messages may share a request. Only its newest batch accepts messages, and
 //! it does so until it is full or its task takes it, so batches grow while the cluster is slow. A lane exists only
 //! while it has an unfinished batch, and every batch holds memory permits, so all tables are bounded.
+//!
+//! Batches of an unordered lane are sent concurrently, but each waits for the earlier batches that share a key with it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
@@ -13,6 +16,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::dispatch::Dispatch;
@@ -34,6 +38,7 @@ pub(super) struct Buffer {
     /// When a request last succeeded.
     pub progressed_at: Mutex<Instant>,
     limits: Limits,
+    key_hasher: RandomState,
     /// A fair lock, held while waiting for memory, so that messages are admitted in the order of their calls.
     admission: tokio::sync::Mutex<()>,
     memory: Arc<Semaphore>,
@@ -46,6 +51,8 @@ struct State {
     /// The unfinished batches by number.
     batches: BTreeMap<u64, Batch>,
     lanes: HashMap<LaneKey, Lane>,
+    /// The newest unfinished batch of each hash of topic and keys. A collision only costs a wait.
+    keys: HashMap<u64, u64>,
     next_number: u64,
     /// The number of messages that failed since the last flush, and the first error.
     failures: Option<(usize, Error)>,
@@ -64,11 +71,19 @@ struct Lane {
     outcome: oneshot::Receiver<Error>,
 }
 
+#[derive(Default)]
 struct Batch {
     entries: Entries,
     bytes: usize,
     is_open: bool,
     sealed: Arc<Notify>,
+    /// Its entries in [`State::keys`].
+    keys: Vec<u64>,
+    /// The earlier batches that it still has to wait for.
+    after: BTreeSet<u64>,
+    /// Its task no longer looks at `after`.
+    has_waited: bool,
+    finished: CancellationToken,
 }
 
 /// Messages, and at the same index the caller that waits for each.
@@ -106,6 +121,7 @@ impl Buffer {
             urgent_below: watch::Sender::new(0),
             progressed_at: Mutex::new(Instant::now()),
             limits,
+            key_hasher: RandomState::new(),
             admission: tokio::sync::Mutex::new(()),
             memory: Arc::new(Semaphore::new(limits.buffer_bytes)),
             state: Mutex::default(),
@@ -128,6 +144,8 @@ impl Buffer {
             message_group: message.message_group.clone(),
             lite_topic: message.lite_topic.clone(),
         };
+        let key_hash = (!message.keys.is_empty() && !key.is_ordered())
+            .then(|| self.key_hasher.hash_one((&message.topic, &message.keys)));
         let is_alone = message.id.is_some();
         let span = trace::send_span(&message.topic, 1);
         let message = span.in_scope(|| self.producer.encoder(wire::MessageType::Normal)(message));
@@ -151,6 +169,12 @@ impl Buffer {
         let fits = |batch: &Batch| batch.is_open && batch.bytes + bytes <= self.limits.batch_bytes;
         let newest = state.lanes.get(&key).map(|lane| lane.newest);
         let open = newest.filter(|number| !is_alone && state.batches.get(number).is_some_and(fits));
+        let earlier = key_hash.and_then(|hash| state.keys.get(&hash).copied());
+        let open = open.filter(|number| {
+            earlier.is_none_or(|earlier| {
+                earlier == *number || (earlier < *number && !state.batches[number].has_waited)
+            })
+        });
         let (number, dispatch) = match open {
             Some(number) => (number, None),
             None => {
@@ -160,7 +184,12 @@ impl Buffer {
                 (dispatch.number, Some(dispatch))
             }
         };
+        state.keys.extend(key_hash.map(|hash| (hash, number)));
         let batch = state.batches.get_mut(&number).expect("the batch is unfinished");
+        if earlier != Some(number) {
+            batch.keys.extend(key_hash);
+            batch.after.extend(earlier);
+        }
         batch.entries.request.messages.push(message);
         batch.entries.waiters.push(waiter);
         batch.bytes += bytes;
@@ -191,7 +220,10 @@ impl Buffer {
         // Many batches have one message, and the first push would allocate for four.
         let request = wire::SendMessageRequest { messages: Vec::with_capacity(1) };
         let entries = Entries { request, waiters: Vec::with_capacity(1) };
-        state.batches.insert(number, Batch { entries, bytes: 0, is_open: true, sealed: Arc::clone(&sealed) });
+        state.batches.insert(
+            number,
+            Batch { entries, is_open: true, sealed: Arc::clone(&sealed), ..Batch::default() },
+        );
         Dispatch {
             buffer: Arc::clone(self),
             number,
@@ -215,6 +247,24 @@ impl Buffer {
         next
     }
 
+    /// Returns when the earlier batches with a key of this one have finished. The batch can grow meanwhile.
+    pub async fn wait_for_keys(&self, number: u64) {
+        loop {
+            let finished = {
+                let mut state = self.state.lock();
+                let batch = state.batches.get_mut(&number).expect("the batch is unfinished");
+                let Some(earlier) = batch.after.pop_last() else {
+                    batch.has_waited = true;
+                    return;
+                };
+                state.batches.get(&earlier).map(|earlier| earlier.finished.clone())
+            };
+            if let Some(finished) = finished {
+                finished.cancelled().await;
+            }
+        }
+    }
+
     /// Closes the batch and takes its messages. It stays unfinished until [`Self::finish`].
     pub fn take(&self, number: u64) -> Entries {
         let mut state = self.state.lock();
@@ -232,7 +282,15 @@ impl Buffer {
     }
 
     pub fn finish(&self, number: u64) {
-        self.state.lock().batches.remove(&number);
+        let mut state = self.state.lock();
+        let Some(batch) = state.batches.remove(&number) else { return };
+        for hash in &batch.keys {
+            if state.keys.get(hash) == Some(&number) {
+                state.keys.remove(hash);
+            }
+        }
+        drop(state);
+        batch.finished.cancel();
         self.batch_finished.notify_waiters();
     }
 

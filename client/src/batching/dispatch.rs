@@ -51,6 +51,7 @@ impl Dispatch {
             None => {
                 Box::pin(self.linger()).await;
                 let ready_at = Instant::now();
+                self.buffer.wait_for_keys(self.number).await;
                 let _request = self.buffer.requests.acquire().await;
                 // Boxed, so that a waiting task is small.
                 Box::pin(self.send(self.buffer.take(self.number), ready_at)).await

@@ -173,3 +173,18 @@ async fn the_sessions_of_a_client_with_an_id_have_different_ids() {
         [(); 2].map(|()| client.simple_consumer(ledgermq_client::ConsumerOptions::new("workers")));
     assert_eq!(consumers.each_ref().map(|consumer| consumer.client_id()), ["billing", "billing@2"]);
 }
+
+#[tokio::test]
+async fn the_messages_of_a_key_do_not_overtake_a_batch_that_is_retried() {
+    let server = Server::start(&[Mood::Answer(Code::TooManyRequests), Mood::Store]).await;
+    let producer = lingering(&server).await.batch_messages(4).build().unwrap();
+    let mut pending = Vec::new();
+    for number in 0..20 {
+        let mut message = Message::new("prices", "value").key("item");
+        message.id = (number == 9).then(|| "sent alone".to_owned());
+        pending.push(producer.enqueue(message).await.unwrap());
+    }
+    producer.flush().await.unwrap();
+    let offsets = join_all(pending).await.into_iter().map(|receipt| receipt.unwrap().queue_offset);
+    assert_eq!(Vec::from_iter(offsets), Vec::from_iter(0..20), "the order of a key");
+}
