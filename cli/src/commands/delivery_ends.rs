@@ -29,7 +29,8 @@ pub fn of_dead_letter(history: &History, consumer_group: &str) -> Option<Deliver
         match row.what.as_str() {
             "delivered" => ends.count(open.replace(false)),
             // Without an end there was nothing left to change.
-            "invisible duration changed" if row.until_ms.is_some() => open = open.map(|_| true),
+            // After a suspension, the change only resumes the delivery.
+            "invisible duration changed" if row.until_ms.is_some() => open = Some(open.is_some()),
             "suspended" if row.until_ms.is_some() => open = None,
             "redriven" | "group moved" => (ends, open, letter) = (DeliveryEnds::default(), None, None),
             "dead-lettered" => {
@@ -95,6 +96,7 @@ mod tests {
         const LATER: &str = "invisible duration changed";
         for (rows, refused, unanswered) in [
             (vec!["delivered", LATER, "delivered", LATER, "dead-lettered"], 2, 0),
+            (vec!["delivered", "delivered", "suspended", LATER, "dead-lettered"], 0, 2),
             (vec!["delivered", "delivered", "released", "dead-lettered"], 0, 2),
             (vec!["delivered", "renewed", "delivered", LATER, "released", "dead-lettered"], 1, 1),
         ] {

@@ -137,21 +137,27 @@ impl Calls {
         receipt: &mut Receipt,
         invisible: Duration,
     ) -> Result<(), AckError> {
-        let handle = self.change_invisible(topic, receipt, invisible, None).await?;
-        if !handle.is_empty() {
-            receipt.receipt_handle = handle;
-        }
-        Ok(())
+        self.change_invisible(topic, receipt, invisible, None).await
+    }
+
+    /// Like [`Self::change_lease`], but the end of the lease counts no delivery attempt.
+    pub async fn suspend(
+        &self,
+        topic: &str,
+        receipt: &mut Receipt,
+        invisible: Duration,
+    ) -> Result<(), AckError> {
+        self.change_invisible(topic, receipt, invisible, Some(true)).await
     }
 
     /// Returns the message to its consumer group without counting a delivery attempt.
     pub async fn release(&self, topic: &str, receipt: &Receipt) -> Result<(), AckError> {
-        match self.change_invisible(topic, receipt, DELAY_MIN, Some(true)).await {
+        match self.suspend(topic, &mut receipt.clone(), DELAY_MIN).await {
             // The consumer group has the message back already, possibly by an earlier attempt of this request.
             Err(AckError::Refused(refused)) if refused.code == wire::Code::InvalidReceiptHandle as i32 => {
                 Ok(())
             }
-            released => released.map(drop),
+            released => released,
         }
     }
 
@@ -182,10 +188,10 @@ impl Calls {
     async fn change_invisible(
         &self,
         topic: &str,
-        receipt: &Receipt,
+        receipt: &mut Receipt,
         invisible: Duration,
         suspend: Option<bool>,
-    ) -> Result<String, AckError> {
+    ) -> Result<(), AckError> {
         let request = wire::ChangeInvisibleDurationRequest {
             group: self.session.group(),
             topic: Some(self.session.resource(topic)),
@@ -204,7 +210,10 @@ impl Calls {
             }
         })
         .await?;
-        Ok(handle)
+        if !handle.is_empty() {
+            receipt.receipt_handle = handle;
+        }
+        Ok(())
     }
 
     async fn brokers_of(&self, topic: &str) -> Result<Vec<wire::Broker>, ReceiveError> {

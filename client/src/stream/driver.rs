@@ -172,9 +172,10 @@ async fn change(calls: Arc<Calls>, mut request: ChangeRequest) -> Response {
     let receipt = &mut request.receipt;
     let sent_at = Instant::now();
     let (action, outcome) = match request.change {
-        Change::Extend(duration) => {
+        Change::Extend(duration) | Change::Resume(duration) => {
             ("renew the lease of", calls.change_lease(topic, receipt, duration).await)
         }
+        Change::Suspend(duration) => ("suspend the lease of", calls.suspend(topic, receipt, duration).await),
         Change::Nack(delay) => ("nack", calls.change_lease(topic, receipt, delay).await),
         Change::Release => ("release", calls.release(topic, receipt).await),
         Change::DeadLetter => ("dead-letter", calls.dead_letter(topic, receipt).await),

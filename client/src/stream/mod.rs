@@ -13,6 +13,7 @@ mod delivery;
 mod driver;
 mod handler;
 mod outbox;
+mod redeliveries;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,10 @@ pub(super) type Reply = oneshot::Sender<Result<()>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     Extend(Duration),
+    /// Extends the lease, whose end then counts no attempt.
+    Suspend(Duration),
+    /// Extends a suspended lease, whose end then counts again.
+    Resume(Duration),
     /// With a zero delay, the broker applies the retry policy of the consumer group.
     Nack(Duration),
     Release,

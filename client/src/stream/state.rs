@@ -13,6 +13,7 @@
 //!   ready when the broker has confirmed that the first is consumed. After any other outcome the rest of the lane is
 //!   released, and the broker redelivers it in order.
 //! - The application never gets a delivery whose lease has expired according to the local clock.
+//! - The lease of a buffered [redelivery](super::redeliveries) is suspended until the application asks for a message.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 
 use super::builder::{Order, Settings};
 use super::outbox::{AckRequest, Change, ChangeRequest, Id, Outbox, Reply, Ticket};
+use super::redeliveries::Redeliveries;
 use super::window::{Grant, Window};
 use crate::consumer::calls::{Batch, DELAY_MIN, Receipt, receipt_of};
 use crate::message::ReceivedMessage;
@@ -61,6 +63,7 @@ pub(super) struct State {
     lanes: HashMap<OrderKey, VecDeque<Id>>,
     /// The buffered deliveries that wait for nothing but the application.
     ready: VecDeque<Id>,
+    redeliveries: Redeliveries,
     /// When `ready` last became non-empty, or the application last took a delivery.
     ready_since: Instant,
     settling: usize,
@@ -88,6 +91,7 @@ struct Lease {
     expires: Instant,
     /// Cleared when the broker has rejected a renewal.
     is_renewable: bool,
+    is_suspended: bool,
     has_request: bool,
     /// The operations that wait for that request.
     waiting: VecDeque<(Operation, Option<Reply>)>,
@@ -115,6 +119,7 @@ impl State {
             next_id: 0,
             lanes: HashMap::new(),
             ready: VecDeque::new(),
+            redeliveries: Redeliveries::default(),
             ready_since: now,
             settling: 0,
             errors: VecDeque::new(),
@@ -138,6 +143,7 @@ impl State {
         if let Some((_, error)) = self.errors.pop_front() {
             return Poll::Ready(Some(Err(error)));
         }
+        self.resume_leases();
         while let Some(id) = self.ready.pop_front() {
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             if lease.expires <= now + LEASE_MARGIN {
@@ -146,12 +152,15 @@ impl State {
                 std::mem::replace(&mut lease.stage, Stage::Held { since: now })
             {
                 self.window.remove(lease.subscription, content.message.body.len());
+                self.redeliveries.remove(id);
                 return Poll::Ready(Some(Ok((id, content))));
             }
         }
         if self.is_closing {
             return Poll::Ready(None);
         }
+        // The loop may have released an expired redelivery.
+        self.resume_leases();
         self.reader = Some(waker.clone());
         Poll::Pending
     }
@@ -165,6 +174,7 @@ impl State {
         if let Stage::Buffered(content) = std::mem::replace(&mut lease.stage, Stage::Settling) {
             self.window.remove(lease.subscription, content.message.body.len());
         }
+        self.redeliveries.remove(id);
         self.settling += 1;
         self.submit(id, operation, reply);
         if matches!(operation, Operation::Change(Change::Nack(_) | Change::Release)) {
@@ -260,7 +270,17 @@ impl State {
     pub fn changed(&mut self, request: ChangeRequest, outcome: Result<()>, sent_at: Instant, now: Instant) {
         self.outbox.change_ended();
         let ChangeRequest { ticket, receipt, change, .. } = request;
-        let Change::Extend(duration) = change else { return self.settled(ticket, outcome, now) };
+        let (Change::Extend(duration) | Change::Suspend(duration) | Change::Resume(duration)) = change else {
+            return self.settled(ticket, outcome, now);
+        };
+        if self.redeliveries.suspending.remove(&ticket.id) {
+            self.wake_reader();
+        }
+        let is_buffered = |lease: &Lease| matches!(lease.stage, Stage::Buffered(_));
+        if matches!(change, Change::Resume(_)) && self.leases.get(&ticket.id).is_some_and(is_buffered) {
+            self.ready.push_front(ticket.id);
+            self.wake_reader();
+        }
         if let Some(lease) = self.leases.get_mut(&ticket.id) {
             lease.receipt = receipt;
             lease.has_request = false;
@@ -288,7 +308,8 @@ impl State {
     /// Renews the leases of which a third has passed, and gives up what a stuck application blocks.
     pub fn tick(&mut self, now: Instant) {
         let Settings { lease: duration, max_processing_time, .. } = self.settings;
-        if !self.ready.is_empty() && now >= self.ready_since + duration * STALLED_AFTER_LEASES {
+        self.redeliveries.tick();
+        if self.has_ready() && now >= self.ready_since + duration * STALLED_AFTER_LEASES {
             self.is_stalled = true;
             self.release_buffer();
         }
@@ -306,7 +327,8 @@ impl State {
         // The oldest first, because they expire first.
         due.sort_unstable();
         for id in due {
-            self.submit(id, Operation::Change(Change::Extend(duration)), None);
+            let renewal = if self.leases[&id].is_suspended { Change::Suspend } else { Change::Extend };
+            self.submit(id, Operation::Change(renewal(duration)), None);
         }
         // The broker does not redeliver the first message of a lane while the leases of the others are renewed.
         for id in abandoned {
@@ -335,6 +357,7 @@ impl State {
         self.leases.clear();
         self.lanes.clear();
         self.ready.clear();
+        self.redeliveries = Redeliveries::default();
         self.outbox = Outbox::default();
         self.on_started = None;
         self.report_closed();
@@ -351,6 +374,7 @@ impl State {
             self.report(subscription, error.into());
         }
         let Some(first) = batch.messages.first() else { return };
+        let is_awaited = batch.messages.len() == 1 && self.reader.is_some() && !self.has_ready();
         let ack_queue = self.outbox.ack_queue(subscription, &first.broker);
         for (position, (message, message_group)) in
             batch.messages.into_iter().zip(batch.message_groups).enumerate()
@@ -373,6 +397,7 @@ impl State {
                 lane.len() == 1
             });
             self.window.add(subscription, message.body.len());
+            let is_suspended = is_wanted && message.delivery_attempt > 1 && !(is_awaited && is_first);
             let lease = Lease {
                 subscription,
                 ack_queue,
@@ -381,10 +406,15 @@ impl State {
                 stage: Stage::Buffered(Box::new(Content { message, message_group })),
                 expires: now + self.settings.lease,
                 is_renewable: true,
+                is_suspended,
                 has_request: false,
                 waiting: VecDeque::new(),
             };
             self.leases.insert(id, lease);
+            if is_suspended {
+                self.redeliveries.suspending.insert(id);
+                self.submit(id, Operation::Change(Change::Suspend(self.settings.lease)), None);
+            }
             if !is_wanted {
                 self.settle(id, Operation::Change(Change::Release), None);
             } else if is_first {
@@ -393,11 +423,26 @@ impl State {
         }
     }
 
+    fn resume_leases(&mut self) {
+        while let Some(id) = self.redeliveries.next_to_resume(self.settings.prefetch) {
+            self.leases.entry(id).and_modify(|lease| lease.is_suspended = false);
+            self.submit(id, Operation::Change(Change::Resume(self.settings.lease)), None);
+        }
+    }
+
+    fn has_ready(&self) -> bool {
+        !(self.ready.is_empty() && self.redeliveries.waiting.is_empty())
+    }
+
     fn make_ready(&mut self, id: Id, now: Instant) {
-        if self.ready.is_empty() {
+        if !self.has_ready() {
             self.ready_since = now;
         }
-        self.ready.push_back(id);
+        if self.leases.get(&id).is_some_and(|lease| lease.is_suspended) {
+            self.redeliveries.waiting.push_back(id);
+        } else {
+            self.ready.push_back(id);
+        }
         self.wake_reader();
     }
 
@@ -478,6 +523,7 @@ impl State {
     }
 
     fn release_buffer(&mut self) {
+        self.redeliveries.waiting.clear();
         self.ready.clear();
         let is_buffered = |lease: &Lease| matches!(lease.stage, Stage::Buffered(_));
         let leases = &self.leases;

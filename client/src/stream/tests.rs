@@ -262,3 +262,29 @@ fn close_releases_a_late_response_and_reports_a_failed_ack() {
     bed.state.end();
     assert_eq!(closed.try_recv().unwrap().unwrap_err().kind(), ErrorKind::Unavailable);
 }
+
+#[test]
+fn a_crash_counts_only_for_the_redelivery_that_the_application_has() {
+    let mut bed = Bed::new(Settings::default(), 1);
+    let (grant, mut again) = (bed.grants()[0], batch(&["a1", "b1", "a2"]));
+    again.messages.iter_mut().for_each(|message| message.delivery_attempt = 2);
+    bed.respond(grant, again);
+    let suspended = |name: &str| (name.to_owned(), Change::Suspend(LEASE));
+    assert!(bed.take_names().is_empty());
+    assert_eq!(bed.confirm_changes(), ["a1", "b1", "a2"].map(suspended));
+    assert!(bed.take_names().is_empty());
+    assert_eq!(bed.confirm_changes(), [("a1".to_owned(), Change::Resume(LEASE))]);
+    assert!(bed.state.take(Waker::noop(), bed.now).is_ready());
+
+    bed.pass(LEASE / 2);
+    assert_eq!(
+        bed.confirm_changes(),
+        [("a1".to_owned(), Change::Extend(LEASE)), suspended("b1"), suspended("a2")]
+    );
+
+    // A pause overtakes a resumption.
+    assert!(bed.take_names().is_empty());
+    bed.state.set_paused(true);
+    assert_eq!(bed.confirm_changes()[1..], released(&["a2", "b1"]));
+    assert!(bed.take_names().is_empty());
+}
