@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use ledgermq_common::body;
 use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_proto::rocketmq as wire;
 use md5::{Digest as _, Md5};
@@ -298,6 +299,7 @@ impl ReceivedHalf {
         let topic = message.topic?;
         let system = message.system_properties?;
         crate::trace::restore(&system, &mut message.user_properties);
+        body::decode(&mut message.body, system.body_encoding, &mut message.user_properties);
         let half = Self {
             message_id: system.message_id,
             topic: topic.name.clone(),
@@ -354,6 +356,7 @@ fn envelope(
         check_digest(digest, &message.body, &system.message_id).map_err(Unusable::Corrupt)?;
     }
     crate::trace::restore(&system, &mut message.user_properties);
+    body::decode(&mut message.body, system.body_encoding, &mut message.user_properties);
     Ok((topic, system))
 }
 
@@ -443,6 +446,23 @@ mod tests {
         {
             let refused = ReceivedMessage::from_wire(delivered(body, checksum), "g");
             assert!(matches!(refused, Err(Unusable::Corrupt(_))), "{checksum}");
+        }
+    }
+
+    #[test]
+    fn every_reader_gets_a_compressed_body_decompressed_or_marked() {
+        let zlib = b"\x78\x9c\x2b\x48\xcc\x4c\x01\x00\x04\x1d\x01\x9f";
+        for (stored, expected, mark) in
+            [(&zlib[..], "paid", None), (&b"damaged"[..], "damaged", Some("gzip"))]
+        {
+            let checksum: String = Md5::digest(stored).iter().map(|byte| format!("{byte:02X}")).collect();
+            let mut message = delivered(stored, &checksum);
+            message.system_properties.as_mut().unwrap().set_body_encoding(wire::Encoding::Gzip);
+            let received = ReceivedMessage::from_wire(message.clone(), "g").unwrap();
+            let pulled = PulledMessage::from_wire(message.clone(), "g").unwrap();
+            let (_, half) = ReceivedHalf::from_wire(message).unwrap();
+            assert_eq!([received.body, pulled.body, half.body], [expected; 3]);
+            assert_eq!(received.properties.get(body::ENCODING_PROPERTY).map(String::as_str), mark);
         }
     }
 }

@@ -1,9 +1,8 @@
 //! The body of a message as text, indented JSON or a hex dump.
 
 use std::fmt::Write as _;
-use std::io::Read;
 
-use flate2::read::{GzDecoder, ZlibDecoder};
+use ledgermq_common::body::inflate;
 use ledgermq_proto::admin::QueriedMessage;
 use ledgermq_proto::rocketmq::Encoding;
 
@@ -26,15 +25,11 @@ impl Body {
         let stored = &message.body[..];
         let is_compressed = message.body_encoding() == Encoding::Gzip;
         let is_partial = stored.len() < message.body_bytes as usize;
-        let read = |decoder: &mut dyn Read| {
-            let mut bytes = Vec::new();
-            let outcome = decoder.take(bytes_max as u64 + 1).read_to_end(&mut bytes);
-            (outcome.is_ok() || (is_partial && !bytes.is_empty())).then_some(bytes)
+        let inflated = match is_compressed.then(|| inflate(stored, bytes_max)) {
+            Some(Ok(content)) => Some(content),
+            Some(Err(start)) if start.len() > bytes_max || (is_partial && !start.is_empty()) => Some(start),
+            _ => None,
         };
-        // RocketMQ's SDKs write either format under this name.
-        let inflated = is_compressed
-            .then(|| read(&mut GzDecoder::new(stored)).or_else(|| read(&mut ZlibDecoder::new(stored))))
-            .flatten();
         let is_compressed = is_compressed && inflated.is_none();
         let mut bytes = inflated.unwrap_or_else(|| stored[..stored.len().min(bytes_max + 1)].to_vec());
         let is_truncated = is_partial || bytes.len() > bytes_max;
@@ -100,6 +95,8 @@ impl Body {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use flate2::Compression;
     use flate2::read::{GzEncoder, ZlibEncoder};
 

@@ -149,11 +149,9 @@ async fn show(admin: &Admin, consumer_group: String, letter: &str) -> anyhow::Re
     let found = found.into_iter().find(|found| found.group == from.group && found.offset == from.offset);
     let letter = found
         .with_context(|| format!("dead letter {letter} does not exist; see `ledgermq admin dlq list`"))?;
-    let shown = letter.body.get(..BODY_SHOWN_BYTES_MAX).unwrap_or(&letter.body);
-    let body = String::from_utf8_lossy(shown);
     let ends = ends_of(admin, &consumer_group, &letter).await;
     let mut value = as_json(&letter);
-    value["body"] = json!(body);
+    let body = super::body::add(&mut value, &letter.body, BODY_SHOWN_BYTES_MAX);
     value["refused"] = json!(ends.map(|ends| ends.refused));
     value["unanswered"] = json!(ends.map(|ends| ends.unanswered));
     let text = format!(

@@ -168,9 +168,10 @@ async fn get(
     };
     ensure!(!found.is_empty(), "topic {topic} has no such message");
     let (mut text, mut values) = (String::new(), Vec::new());
-    for message in &found {
-        let shown = message.body.get(..BODY_SHOWN_BYTES_MAX).unwrap_or(&message.body);
-        let body = String::from_utf8_lossy(shown);
+    for mut message in found {
+        ledgermq_common::body::decode(&mut message.body, message.body_encoding, &mut message.properties);
+        let mut value = as_json(&message);
+        let body = super::body::add(&mut value, &message.body, BODY_SHOWN_BYTES_MAX);
         text.push_str(&format!(
             "message {}\ngroup: {}, queue: {}, offset: {}\nborn: {} at {}, stored: {}\ntag: {}\nkeys: {}\nproperties: {}\n{}\n{body}\n",
             message.message_id,
@@ -185,8 +186,6 @@ async fn get(
             message.properties.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" "),
             message.deliver_at_ms.map_or_else(String::new, |ms| format!("delivery time: {}\n", date_of(UnixMillis(ms)))),
         ));
-        let mut value = as_json(message);
-        value["body"] = json!(body);
         values.push(value);
     }
     Ok((text, Value::Array(values)))

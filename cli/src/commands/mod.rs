@@ -22,6 +22,7 @@ mod admin_trace;
 mod admin_users;
 mod admin_why;
 mod bench;
+mod body;
 mod broker;
 mod config;
 mod connection;

@@ -162,14 +162,12 @@ async fn check_leaders(client: &Client, arguments: &ReceiveArgs) -> anyhow::Resu
 
 /// Whether somebody may still read it.
 pub(super) fn print_pulled(message: &PulledMessage, json: bool) -> anyhow::Result<bool> {
-    let body = String::from_utf8_lossy(&message.body);
     if !json {
-        return output::line(body);
+        return output::bytes(&message.body);
     }
-    let line = serde_json::json!({
+    let mut line = serde_json::json!({
         "message_id": message.message_id,
         "topic": message.topic,
-        "body": body,
         "tag": message.tag,
         "keys": message.keys,
         "properties": message.properties,
@@ -181,19 +179,18 @@ pub(super) fn print_pulled(message: &PulledMessage, json: bool) -> anyhow::Resul
         "born_timestamp_ms": message.born_timestamp_ms,
         "store_timestamp_ms": message.store_timestamp_ms,
     });
+    super::body::add(&mut line, &message.body, usize::MAX);
     output::line(line)
 }
 
 /// Likewise.
 fn print(message: &ReceivedMessage, json: bool) -> anyhow::Result<bool> {
-    let body = String::from_utf8_lossy(&message.body);
     if !json {
-        return output::line(body);
+        return output::bytes(&message.body);
     }
-    let line = serde_json::json!({
+    let mut line = serde_json::json!({
         "message_id": message.message_id,
         "topic": message.topic,
-        "body": body,
         "tag": message.tag,
         "keys": message.keys,
         "properties": message.properties,
@@ -207,5 +204,6 @@ fn print(message: &ReceivedMessage, json: bool) -> anyhow::Result<bool> {
         "store_timestamp_ms": message.store_timestamp_ms,
         "receipt_handle": message.receipt_handle,
     });
+    super::body::add(&mut line, &message.body, usize::MAX);
     output::line(line)
 }

@@ -119,19 +119,18 @@ pub async fn transaction(admin: &Admin, command: TransactionCommand) -> anyhow::
                 },
             );
             let mut value = json!({ "transaction": as_json(&found) });
-            if let Some(message) = &shown.message {
-                let part = message.body.get(..BODY_SHOWN_BYTES).unwrap_or(&message.body);
+            if let Some(mut message) = shown.message {
+                let encoding = message.system_properties.map_or(0, |system| system.body_encoding);
+                ledgermq_common::body::decode(&mut message.body, encoding, &mut message.user_properties);
+                value["message"] =
+                    json!({ "properties": message.user_properties, "body_bytes": message.body.len() });
+                let part = super::body::add(&mut value["message"], &message.body, BODY_SHOWN_BYTES);
                 text.push_str(&format!(
                     "\nproperties {:?}\nbody, {}: {}",
                     message.user_properties,
                     crate::human::bytes(message.body.len() as u64),
-                    String::from_utf8_lossy(part).escape_debug()
+                    part.escape_debug()
                 ));
-                value["message"] = json!({
-                    "properties": message.user_properties,
-                    "body_bytes": message.body.len(),
-                    "body": String::from_utf8_lossy(part),
-                });
             }
             Ok((text, value))
         }

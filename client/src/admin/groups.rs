@@ -99,7 +99,7 @@ pub struct DeadLetter {
     pub message_id: String,
     /// The topic from which it was consumed.
     pub topic: String,
-    /// The body as it was sent.
+    /// The body, decompressed if its producer compressed it.
     pub body: Bytes,
     /// The tag.
     pub tag: Option<String>,

@@ -180,7 +180,7 @@ pub struct StoredMessage {
     pub offset: Option<u64>,
     /// When it became visible in the queue.
     pub stored_at: Option<SystemTime>,
-    /// The body as it was sent. Other SDKs may have compressed it.
+    /// The body, decompressed if its producer compressed it.
     pub body: Bytes,
     /// The tag.
     pub tag: Option<String>,
@@ -282,7 +282,14 @@ impl Topics {
         let mut request = wire::QueryMessagesRequest { topic, by, with_body: true, ..Default::default() };
         let mut found = Vec::new();
         while found.len() < limit {
-            let page = request!(self.0, "query messages", query_messages, request)?;
+            let mut page = request!(self.0, "query messages", query_messages, request)?;
+            for message in &mut page.messages {
+                ledgermq_common::body::decode(
+                    &mut message.body,
+                    message.body_encoding,
+                    &mut message.properties,
+                );
+            }
             found.extend(page.messages.into_iter().map(|message| StoredMessage {
                 message_id: message.message_id,
                 queue: Queue { topic: request.topic.clone(), broker: message.group, id: message.queue },

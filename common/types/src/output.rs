@@ -15,11 +15,16 @@ const ANSWER_BYTES_MAX: u64 = 1024;
 
 /// Prints a line of the result; whether somebody may still read it.
 pub fn line(text: impl Display) -> anyhow::Result<bool> {
+    bytes(text.to_string().as_bytes())
+}
+
+/// Like [`line()`], for bytes that need not be text.
+pub fn bytes(bytes: &[u8]) -> anyhow::Result<bool> {
     let mut out = stdout().lock();
     let written = if out.is_terminal() {
-        writeln!(out, "{}", printable::lines(&text.to_string()))
+        writeln!(out, "{}", printable::lines(&String::from_utf8_lossy(bytes)))
     } else {
-        writeln!(out, "{text}")
+        out.write_all(bytes).and_then(|()| writeln!(out))
     };
     match written.and_then(|()| out.flush()) {
         Ok(()) => Ok(true),

@@ -1,11 +1,9 @@
 //! A stored message as a client gets it.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use flate2::read::MultiGzDecoder;
 use ledgermq_common::GroupName;
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 use ledgermq_common::message::BodyEncoding;
@@ -115,11 +113,12 @@ impl Presenter {
         }
     }
 
-    /// Returns `None` if the body is not valid gzip or exceeds a limit.
+    /// Returns `None` if the body is damaged or exceeds a limit.
     fn inflate(&mut self, compressed: &[u8]) -> Option<Vec<u8>> {
-        let (limit, mut body) = (self.inflatable_bytes.min(MESSAGE_BODY_BYTES_MAX), Vec::new());
-        let read = MultiGzDecoder::new(compressed).take(limit as u64 + 1).read_to_end(&mut body);
-        self.inflatable_bytes = self.inflatable_bytes.saturating_sub(body.len());
-        (read.is_ok() && body.len() <= limit).then_some(body)
+        let inflated =
+            ledgermq_common::body::inflate(compressed, self.inflatable_bytes.min(MESSAGE_BODY_BYTES_MAX));
+        let (Ok(read) | Err(read)) = &inflated;
+        self.inflatable_bytes = self.inflatable_bytes.saturating_sub(read.len());
+        inflated.ok()
     }
 }

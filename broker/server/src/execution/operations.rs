@@ -543,6 +543,14 @@ fn shown(hosted: &HostedGroup, letter: ReadLetter, with_body: bool) -> wire::Dea
     let ReadLetter { at, is_redriven, mut stored } = letter;
     RemotingFields::take_from(&mut stored.properties.user);
     stored.properties.fold_headers();
+    // The response has no field for the encoding.
+    if with_body {
+        ledgermq_common::body::decode(
+            &mut stored.body,
+            stored.body_encoding.number().into(),
+            &mut stored.properties.user,
+        );
+    }
     let mut shown = wire::DeadLetter {
         group: hosted.name.to_string(),
         offset: at.get(),
