@@ -193,6 +193,15 @@ impl SimpleConsumer {
         Ok(())
     }
 
+    /// Returns a message that was not processed to the consumer group at once, without counting a delivery attempt.
+    ///
+    /// # Cancellation safety
+    ///
+    /// A cancelled call may have taken effect, and can be repeated.
+    pub async fn release(&self, message: &ReceivedMessage) -> Result<(), AckError> {
+        self.calls.release(&message.topic, &receipt_of(message)).await
+    }
+
     /// Adds these lite topics of `parent` to the subscription, so that [`Self::receive`] returns the messages that are
     /// sent to them from now on. The cluster keeps the subscription while this consumer lives.
     ///

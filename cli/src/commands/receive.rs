@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use ledgermq_client::{
     BroadcastOptions, Client, ConsumerOptions, Filter, Position, PullOptions, PulledMessage, ReceivedMessage,
+    SimpleConsumer,
 };
 use ledgermq_common::times::length_of;
 use tokio::time::Instant;
@@ -100,14 +101,19 @@ pub async fn run(arguments: ReceiveArgs) -> anyhow::Result<ExitCode> {
     let mut is_first = true;
     while received < arguments.count && (std::mem::take(&mut is_first) || Instant::now() < deadline) {
         let left = u32::try_from(arguments.count - received).unwrap_or(u32::MAX);
-        for message in consumer.receive(left).await? {
-            if !print(&message, arguments.json)? {
-                // Nobody read it: it is left to the group.
-                consumer.close().await;
-                return Ok(ExitCode::SUCCESS);
+        let messages = consumer.receive(left).await?;
+        for (index, message) in messages.iter().enumerate() {
+            let printed = print(message, arguments.json);
+            if !matches!(printed, Ok(true)) {
+                let released = give_up(consumer, &messages[index..]).await;
+                return printed.and(released).map(|()| ExitCode::SUCCESS);
             }
-            if !arguments.no_ack {
-                consumer.ack(&message).await?;
+            if !arguments.no_ack
+                && let Err(error) = consumer.ack(message).await
+            {
+                // The first error is the useful one.
+                drop(give_up(consumer, &messages[index + 1..]).await);
+                return Err(error.into());
             }
             received += 1;
             deadline = Instant::now() + wait;
@@ -115,6 +121,15 @@ pub async fn run(arguments: ReceiveArgs) -> anyhow::Result<ExitCode> {
     }
     consumer.close().await;
     Ok(status(received, &arguments))
+}
+
+/// Closing alone would count an attempt for each message that was not printed.
+async fn give_up(consumer: SimpleConsumer, unprinted: &[ReceivedMessage]) -> anyhow::Result<()> {
+    for message in unprinted {
+        consumer.release(message).await?;
+    }
+    consumer.close().await;
+    Ok(())
 }
 
 async fn broadcast(arguments: &ReceiveArgs, instance: &str) -> anyhow::Result<ExitCode> {
