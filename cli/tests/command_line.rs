@@ -290,3 +290,21 @@ fn doctor_says_why_it_cannot_reach_a_cluster() {
         assert!(report["verdict"] == "unknown" && report["findings"][0]["code"] == code, "{report}");
     }
 }
+
+#[test]
+fn a_url_an_ambiguous_unit_and_a_used_port_are_rejected_before_anything_happens() {
+    let other_program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (taken, dir) = (other_program.local_addr().unwrap(), tempfile::tempdir().unwrap());
+    let dev = format!("dev --data {} --port-base {}", dir.path().display(), taken.port());
+    for (line, expected) in [
+        ("admin backup --to s3://bucket/x", "not a URL"),
+        ("export --backup-to s3://bucket/x", "not a URL"),
+        ("restore --from s3://bucket/x", "not a URL"),
+        ("admin topic set orders --retention 6M", "minutes or months"),
+        (dev.as_str(), "choose another --port-base"),
+    ] {
+        let output = ledgermq(&Vec::from_iter(line.split(' ')), &[("LEDGERMQ_ENDPOINT", &taken.to_string())]);
+        let told = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && told.contains(expected), "{line}: {told}");
+    }
+}

@@ -57,7 +57,7 @@ enum Area {
     /// Back up the running cluster to a directory. A later backup to the same directory is incremental.
     Backup {
         /// Backup directory on this machine. `ledgermq restore` reads it.
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = super::local_path::parser())]
         to: PathBuf,
     },
     /// Manage consumer groups: settings, offsets, subscription conflicts.
@@ -172,7 +172,7 @@ pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
     let client = arguments.connection.connect().await?;
     let admin = client.admin();
     let (text, value) = match arguments.area {
-        Area::Topic(command) => topic(&admin, command).await?,
+        Area::Topic(command) => topic(&admin, command, arguments.yes).await?,
         Area::Transaction(command) => transaction(&admin, command).await?,
         Area::Group(command) => admin_groups::run(&admin, command, arguments.yes).await?,
         Area::Lite(command) => admin_lite::run(&admin, command).await?,
@@ -202,7 +202,7 @@ pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
     Ok(if admin_stats::report_unavailable(&value) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn topic(admin: &Admin, command: TopicCommand) -> anyhow::Result<(String, Value)> {
+async fn topic(admin: &Admin, command: TopicCommand, yes: bool) -> anyhow::Result<(String, Value)> {
     Ok(match command {
         TopicCommand::Create { name, queues, message_type, groups } => {
             let message_type = message_type.on_the_wire() as i32;
@@ -244,7 +244,7 @@ async fn topic(admin: &Admin, command: TopicCommand) -> anyhow::Result<(String, 
             (format!("{}\n\n{config_text}", shown_as_text(&shown)), value)
         }
         TopicCommand::Configure(arguments) => admin_topic_config::configure(admin, arguments).await?,
-        TopicCommand::Set(arguments) => admin_topic_config::set(admin, arguments).await?,
+        TopicCommand::Set(arguments) => admin_topic_config::set(admin, arguments, yes).await?,
         TopicCommand::Update { name, queues } => {
             let request = wire::UpdateTopicRequest { name, queues };
             updated(admin.update_topic(request).await?)

@@ -2,7 +2,8 @@
 //! log is kept for.
 
 use ledgermq_client::Admin;
-use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
+use ledgermq_common::output;
 use ledgermq_common::times;
 use ledgermq_proto::admin as wire;
 use serde_json::{Value, json};
@@ -24,13 +25,28 @@ pub fn parse(text: &str) -> Result<Retention, String> {
         "forever" => return Ok(Retention::Forever),
         _ => {}
     }
-    let number = times::length_ms(text, None).ok().filter(|ms| *ms > 0);
+    let number = times::length_ms(text, None);
+    if let Err(ambiguous @ times::TimeError::Months(_)) = &number {
+        return Err(ambiguous.to_string());
+    }
+    let number = number.ok().filter(|ms| *ms > 0);
     number.map(Retention::Ms).ok_or_else(|| {
         format!("invalid retention \"{text}\": expected a duration (30s, 15m, 72h, 7d), forever or default")
     })
 }
 
-pub async fn set(admin: &Admin, topic: String, retention: Retention) -> anyhow::Result<(String, Value)> {
+pub async fn set(
+    admin: &Admin,
+    topic: String,
+    retention: Retention,
+    yes: bool,
+) -> anyhow::Result<(String, Value)> {
+    if let Retention::Ms(ms) = retention
+        && !yes
+        && output::is_interactive()
+    {
+        confirm_deletion(admin, &topic, ms).await?;
+    }
     let retention_ms = match retention {
         Retention::Default => None,
         Retention::Forever => Some(0),
@@ -40,6 +56,22 @@ pub async fn set(admin: &Admin, topic: String, retention: Retention) -> anyhow::
     let answer = admin.set_topic_retention(request).await?;
     let kept = answer.parts.first().map(kept_for).unwrap_or_default();
     Ok((format!("retention of topic {topic}: {kept}"), as_json(&answer)))
+}
+
+/// Asks unless the topic is known to have no message beyond the retention.
+async fn confirm_deletion(admin: &Admin, topic: &str, retention_ms: u64) -> anyhow::Result<()> {
+    let to_ms = SystemClock.now().get().saturating_sub(retention_ms).max(1);
+    let by = Some(wire::query_messages_request::By::StoredWithin(wire::StoredWithin { from_ms: 0, to_ms }));
+    let request = wire::QueryMessagesRequest { topic: topic.to_owned(), by, max: 1, ..Default::default() };
+    let deletes_nothing = admin
+        .query_messages(request)
+        .await
+        .is_ok_and(|older| older.messages.is_empty() && older.next.is_none());
+    let before = times::date_of(UnixMillis(to_ms));
+    output::confirm(
+        &format!("This deletes the messages of topic {topic} from before {before}, consumed or not"),
+        deletes_nothing,
+    )
 }
 
 pub async fn show(admin: &Admin, topic: Option<String>) -> anyhow::Result<(String, Value)> {

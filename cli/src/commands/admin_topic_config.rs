@@ -44,11 +44,11 @@ fn settings_help() -> String {
     format!("Settings:{}", SETTINGS.iter().map(row).collect::<String>())
 }
 
-pub async fn set(admin: &Admin, arguments: SetArgs) -> anyhow::Result<(String, Value)> {
+pub async fn set(admin: &Admin, arguments: SetArgs, yes: bool) -> anyhow::Result<(String, Value)> {
     let SetArgs { name, settings, retention, groups } = arguments;
     // This call works at every feature level.
     if let Some(retention) = retention {
-        return admin_retention::set(admin, name, retention).await;
+        return admin_retention::set(admin, name, retention, yes).await;
     }
     let request = wire::ConfigureTopicRequest { name, groups, settings: settings.into_iter().collect() };
     let (text, value) = shown(&admin.configure_topic(request).await?);

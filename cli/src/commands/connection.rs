@@ -50,7 +50,7 @@ pub struct ConnectionArgs {
         help_heading = CONNECTION
     )]
     secret_key_file: Option<PathBuf>,
-    /// Namespace of topics and consumer groups, as configured in the SDKs.
+    /// RocketMQ's resource namespace. LedgerMQ ignores it: all namespaces share their topics and consumer groups.
     #[arg(long, global = true, default_value = "", hide_default_value = true, help_heading = CONNECTION)]
     namespace: String,
     /// Request timeout.
@@ -98,8 +98,12 @@ impl ConnectionArgs {
         if let Ok(connected) = timeout(SILENCE_MAX, &mut connecting).await {
             return Ok(connected?);
         }
-        let one_try =
-            ClientOptions { total_deadline: Duration::ZERO, connect_timeout: SILENCE_MAX, ..options };
+        let one_try = ClientOptions {
+            total_deadline: Duration::ZERO,
+            connect_timeout: SILENCE_MAX,
+            namespace: String::new(),
+            ..options
+        };
         if let Err(ConnectError::NoAnswer(error)) = Client::connect(&self.endpoint, one_try).await {
             let within = length_of(self.timeout_ms);
             output::note(format_args!(

@@ -33,10 +33,10 @@ pub struct ExportArgs {
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
     /// Write the messages to this new file, one JSON object per line.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = super::local_path::parser())]
     to: Option<PathBuf>,
     /// Write a backup for `ledgermq restore` to this directory.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::local_path::parser())]
     backup_to: Option<PathBuf>,
     /// Export only messages of this topic; may be repeated.
     #[arg(long, value_name = "NAME", conflicts_with = "backup_to")]

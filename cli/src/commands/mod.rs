@@ -37,6 +37,7 @@ mod health;
 mod import_config;
 mod init;
 mod latest;
+mod local_path;
 mod nameserver;
 mod receive;
 mod recover;

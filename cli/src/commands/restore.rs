@@ -19,7 +19,7 @@ use crate::settings::{BROKER_ENV_PREFIX, SettingsArgs, load_settings};
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// Backup directory written by `ledgermq admin backup`. It is not modified.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::local_path::parser())]
     from: PathBuf,
     /// Restore to this point in time: 2026-12-18T10:00 in UTC, 2h for two hours ago, or Unix time.
     #[arg(long, value_name = "TIME", value_parser = moment)]

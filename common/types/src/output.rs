@@ -37,7 +37,7 @@ pub fn bytes(bytes: &[u8]) -> anyhow::Result<bool> {
 /// without an answer, as one with `--yes` does, also where it was started at a terminal and only its output
 /// goes elsewhere.
 pub fn confirm(question: &str, yes: bool) -> anyhow::Result<()> {
-    if yes || !stdin().is_terminal() || !stdout().is_terminal() || !stderr().is_terminal() {
+    if yes || !is_interactive() {
         return Ok(());
     }
     write!(stderr().lock(), "{}. Continue? [y/N] ", printable::lines(question))?;
@@ -46,6 +46,11 @@ pub fn confirm(question: &str, yes: bool) -> anyhow::Result<()> {
     let is_yes = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     anyhow::ensure!(is_yes, "nothing was changed");
     Ok(())
+}
+
+/// Whether [`confirm`] would ask.
+pub fn is_interactive() -> bool {
+    stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
 }
 
 /// Tells the person at the terminal something that is no part of the result.

@@ -50,6 +50,10 @@ pub enum TimeError {
     Moment(String),
     #[error("invalid duration \"{0}\": expected a number with a unit, such as 500ms, 30s, 15m, 2h or 7d")]
     Length(String),
+    #[error(
+        "ambiguous duration \"{0}\": M could mean minutes or months; write m for minutes, or days such as 180d"
+    )]
+    Months(String),
 }
 
 /// Reads a point in time.
@@ -72,7 +76,10 @@ pub fn moment(text: &str, now: UnixMillis) -> Result<UnixMillis, TimeError> {
         }));
     }
     let ago = text.strip_suffix("ago").or_else(|| text.strip_prefix('-')).unwrap_or(text);
-    length_ms(ago, None).map(|ms| UnixMillis(now.get().saturating_sub(ms))).map_err(|_| refuse())
+    length_ms(ago, None).map(|ms| UnixMillis(now.get().saturating_sub(ms))).map_err(|error| match error {
+        TimeError::Months(_) => error,
+        _ => refuse(),
+    })
 }
 
 /// A date with or without a time of day and an offset from UTC.
@@ -101,8 +108,7 @@ fn date(text: &str) -> Option<DateTime<chrono::Utc>> {
 /// that is given.
 pub fn length_ms(text: &str, plain_ms: Option<u64>) -> Result<u64, TimeError> {
     let refuse = || TimeError::Length(crate::names::excerpt(text));
-    let compact: String =
-        text.chars().filter(|c| !c.is_whitespace()).collect::<String>().to_ascii_lowercase();
+    let compact: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     if let (Ok(number), Some(plain_ms)) = (compact.parse::<u64>(), plain_ms) {
         return number.checked_mul(plain_ms).ok_or_else(refuse);
     }
@@ -112,7 +118,12 @@ pub fn length_ms(text: &str, plain_ms: Option<u64>) -> Result<u64, TimeError> {
         let (number, behind) = rest.split_at(digits);
         let letters = behind.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(behind.len());
         let (unit, next) = behind.split_at(letters);
-        let ms = UNITS.iter().find(|(names, _)| names.contains(&unit)).map(|(_, ms)| *ms);
+        // After days or hours, as in 1H30M, it can only mean minutes.
+        if unit == "M" && total.is_none() {
+            return Err(TimeError::Months(crate::names::excerpt(text)));
+        }
+        let unit = unit.to_ascii_lowercase();
+        let ms = UNITS.iter().find(|(names, _)| names.contains(&unit.as_str())).map(|(_, ms)| *ms);
         let part = number.parse::<u64>().ok().zip(ms).and_then(|(number, ms)| number.checked_mul(ms));
         total = Some(part.and_then(|part| part.checked_add(total.unwrap_or(0))).ok_or_else(refuse)?);
         rest = next;
@@ -195,7 +206,8 @@ mod tests {
         assert_eq!(length_ms("90", Some(60_000)), Ok(5_400_000));
         assert_eq!(length_ms("2h", Some(1)), Ok(7_200_000));
         assert_eq!(length_ms("1 day 12 hours", None), Ok(129_600_000));
-        for wrong in ["", "7", "h", "-1h", "1y", "99999999999999999d", "1h5"] {
+        assert_eq!(length_ms("1H30M", None), Ok(5_400_000));
+        for wrong in ["", "7", "h", "6M", "6 M", "1M15d", "-1h", "1y", "99999999999999999d", "1h5"] {
             assert!(length_ms(wrong, None).is_err(), "{wrong}");
         }
     }

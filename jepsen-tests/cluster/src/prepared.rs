@@ -25,6 +25,15 @@ impl Prepared {
     pub fn new(plan: ClusterPlan) -> anyhow::Result<Self> {
         layout::create_dir(&plan)?;
         let ports = layout::assign_ports(&plan)?;
+        // Otherwise the program that has a port would pass the readiness check in the member's place.
+        for (member, ports) in ports.iter().filter(|_| plan.port_base.is_some()) {
+            for port in [ports.client, ports.http] {
+                anyhow::ensure!(
+                    crate::ports::can_listen(port),
+                    "port {port} of {member} is in use; stop the program that has it, or choose another --port-base"
+                );
+            }
+        }
         let hosts = usize::try_from(plan.brokers + plan.nameservers)?;
         let network = plan.faulty_network.then(|| Network::start(hosts, plan.network_seed)).transpose()?;
         let (mut addresses, mut disks) = (BTreeMap::new(), BTreeMap::new());

@@ -2,16 +2,18 @@
 
 use futures_util::future::OptionFuture;
 use ledgermq_admin::ErrorKind;
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times;
 use ledgermq_edge::users::Intent;
+use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder};
 use ledgermq_proto::rocketmq::MessageType;
 use maud::{Markup, html};
 
-use super::{REFRESH_MS, groups, topics};
+use super::{REFRESH_MS, groups, messages, topics};
 use crate::calls::{cursor_text, parse_cursor};
 use crate::format::{self, NONE};
-use crate::forms::{action, input};
+use crate::forms::{action, input, select};
 use crate::layout::Section;
 use crate::page::{Failure, Page, ROWS, Reply, Result, View};
 use crate::params::url;
@@ -120,6 +122,10 @@ fn changes(page: &Page, name: &str, topic: Option<&wire::Topic>, retained: Optio
                     p { (page.t("Older messages are deleted, whether or not they were consumed.", "超过保留时长的消息会被删除，无论是否已被消费。")) }
                     (input(page.t("Retention", "保留时长"), "retention").required().example("72h")
                         .hint(page.t("A duration such as 12h or 7d, forever, or default.", "填写时长（如 12h、7d）、forever（永久）或 default（默认值）。")))
+                    (select(page.t("If older messages exist", "如果存在更早的消息"), "older", "", &[
+                        ("", page.t("Change nothing", "不做更改")),
+                        ("delete", page.t("Delete them", "删除这些消息")),
+                    ]))
                 },
             ))
         }
@@ -268,6 +274,21 @@ pub async fn set_retention(page: &Page) -> Result<Reply> {
             Err(error) => return Err(Failure::invalid(format!("retention: {error}"))),
         },
     };
+    if let Some(ms) = retention_ms.filter(|ms| *ms > 0 && page.params.get("older") != "delete") {
+        page.require(Intent::UpdateTopic(&name))?;
+        let to_ms = page.now_ms.saturating_sub(ms).max(1);
+        let older =
+            messages::find(page, &name, By::StoredWithin(wire::StoredWithin { from_ms: 0, to_ms }), false)
+                .await;
+        if !(older.rows.is_empty() && older.more.is_empty() && older.errors.is_empty()) {
+            let before = times::date_of(UnixMillis(to_ms));
+            return Err(Failure::invalid(tr!(
+                page,
+                "This retention deletes the messages from before {before}. Choose “Delete them” to confirm.",
+                "该保留时长会删除 {before} 之前的消息。请选择“删除这些消息”以确认。"
+            )));
+        }
+    }
     page.admin
         .set_topic_retention(wire::SetTopicRetentionRequest { topic: name.clone(), retention_ms })
         .await?;

@@ -5,7 +5,7 @@
 //! | `x-mq-client-id` | `client_id` | blank or missing: CLIENT_ID_REQUIRED |
 //! | `x-mq-language` | `language` | anything unknown is `Other`; nothing is refused for it |
 //! | `x-mq-client-version` | `version` | text |
-//! | `x-mq-namespace` | `namespace` | text; takes the place of an empty resource namespace |
+//! | `x-mq-namespace` | `namespace` | text; it separates nothing, so the first one is logged as a warning |
 //! | `grpc-timeout` | `deadline` | missing or malformed: `UNARY_DEADLINE_MS_DEFAULT` |
 
 use std::net::SocketAddr;
@@ -42,12 +42,24 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
     let wait = timeout
         .unwrap_or(Duration::from_millis(UNARY_DEADLINE_MS_DEFAULT))
         .min(Duration::from_millis(DEADLINE_MS_MAX));
+    let namespace = cut(text(metadata, "x-mq-namespace"));
+    if !namespace.is_empty() {
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!(
+                client_id,
+                namespace,
+                "a client sets a namespace, which LedgerMQ ignores; \
+                 to separate topics and consumer groups, give them different names"
+            );
+        });
+    }
     Ok(CallContext {
         client_id: client_id.to_owned(),
         protocol: "grpc",
         language: ClientLanguage::parse(text(metadata, "x-mq-language")),
         version: cut(text(metadata, "x-mq-client-version")),
-        namespace: cut(text(metadata, "x-mq-namespace")),
+        namespace,
         deadline: Instant::now() + wait,
         deadline_given: timeout.is_some(),
         peer,
