@@ -138,6 +138,22 @@ document.addEventListener("submit", (event) => {
   if (!form.hasAttribute("aria-busy")) post(form, event.submitter);
 });
 
+/** The browser's offset from UTC at a typed date, which daylight saving time may change. @param {string} text */
+function utcOffsetMin(text) {
+  const parts = /^\s*(\d{4})[-/]?(\d\d?)[-/]?(\d\d?)(?:[T#\s]*(\d\d?):?(\d\d?))?/.exec(text);
+  if (!parts) return 0;
+  const [year = 0, month = 1, day = 1, hour = 0, minute = 0] = parts.slice(1).map((part) => Number(part ?? 0));
+  return -new Date(year, month - 1, day, hour, minute).getTimezoneOffset();
+}
+
+document.addEventListener("submit", ({ target: form }) => {
+  if (!(form instanceof HTMLFormElement)) return;
+  for (const zone of all("input[name=utc_offset_min]", form)) {
+    const fields = new FormData(form);
+    zone.setAttribute("value", String(utcOffsetMin(String(fields.get("time") ?? fields.get("value")))));
+  }
+});
+
 // A refresh may give a closed dialog another subject, so it must not keep what was typed.
 document.addEventListener(
   "close",
@@ -241,6 +257,9 @@ document.addEventListener("keydown", (event) => {
  * @typedef {object} TailedMessage
  * @property {string} message_id
  * @property {number} stored_at_ms
+ * @property {string} broker_group
+ * @property {number} queue
+ * @property {number} offset
  * @property {string} [tag]
  * @property {string[]} keys
  * @property {string} [body]
@@ -250,7 +269,8 @@ document.addEventListener("keydown", (event) => {
 /** @param {TailedMessage} message @param {string} messageUrl */
 function tailRow(message, messageUrl) {
   const link = element("a", message.message_id, "mono clip");
-  link.setAttribute("href", `${messageUrl}&id=${encodeURIComponent(message.message_id)}`);
+  const at = `${message.broker_group}:${message.queue}:${message.offset}`;
+  link.setAttribute("href", `${messageUrl}&${new URLSearchParams({ id: message.message_id, at })}`);
   const body = message.body ?? `base64:${message.body_base64}`;
   const cells = [
     [element("time", localTime(new Date(message.stored_at_ms), "exact"))],
@@ -305,7 +325,6 @@ function tail(card) {
 }
 
 localizeTimes(document);
-for (const zone of all("input[name=utc_offset_min]")) zone.setAttribute("value", String(-new Date().getTimezoneOffset()));
 all("[data-events]").forEach(tail);
 all("main[data-heartbeat]").forEach(keepFresh);
 for (const link of all(".side nav a[aria-current]")) link.parentElement?.scrollTo(link.offsetLeft - 120, 0);

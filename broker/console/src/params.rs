@@ -58,7 +58,7 @@ impl Params {
     }
 
     /// Reads a point in time. A date without a zone is in the zone in which the page shows times: the script
-    /// puts the browser's into `utc_offset_min`.
+    /// puts the browser's offset at that date into `utc_offset_min`.
     pub fn time_ms(&self, name: &str, now_ms: u64) -> Result<Option<u64>> {
         let (text, now) = (self.get(name).trim(), UnixMillis(now_ms));
         if text.is_empty() {

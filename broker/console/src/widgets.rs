@@ -239,8 +239,9 @@ pub fn group_link(name: &str) -> Markup {
     html! { a.clip href=(url("group", &[("name", name)])) title=(name) { (name) } }
 }
 
-/// `consumer_group` may be empty.
-pub fn message_link(topic: &str, id: &str, consumer_group: &str) -> Markup {
-    let target = url("message", &[("topic", topic), ("id", id), ("group", consumer_group)]);
+/// Several messages can have one id, so `at` is `GROUP:QUEUE:OFFSET`, or `GROUP:PHYSICAL_OFFSET` for a message that is
+/// in no queue. It and `consumer_group` may be empty.
+pub fn message_link(topic: &str, id: &str, at: &str, consumer_group: &str) -> Markup {
+    let target = url("message", &[("topic", topic), ("id", id), ("at", at), ("group", consumer_group)]);
     html! { a.mono.clip href=(target) title=(id) { (id) } }
 }

@@ -110,7 +110,7 @@ async fn of_group(page: &Page, group: &str) -> Result<Reply> {
                         input type="checkbox" form="selection" name="letter" value={ (letter.group) ":" (letter.offset) } aria-label=(letter.message_id);
                     } }
                 }
-                td { (message_link(&letter.topic, &letter.message_id, group)) }
+                td { (message_link(&letter.topic, &letter.message_id, &format!("{}:{}:{}", letter.group, letter.queue, letter.queue_offset), group)) }
                 td { (topic_link(&letter.topic)) }
                 td {
                     @match letter.reason.as_str() {

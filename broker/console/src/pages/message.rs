@@ -22,11 +22,22 @@ const TABS_MAX: usize = 6;
 pub async fn show(page: &Page) -> Result<Reply> {
     let (topic, id) = (page.params.required("topic")?, page.params.required("id")?);
     page.require(Intent::SearchMessages(&topic))?;
-    let (found, why, timeline) = tokio::join!(
+    let (exact, mut found, why, timeline) = tokio::join!(
+        at_position(page, &topic, &id),
         messages::find(page, &topic, By::MessageId(id.clone()), true),
         why(page, &topic, &id),
         timeline::load(page, &topic, &id),
     );
+    let is_substitute = exact.is_none() && !page.params.get("at").is_empty();
+    // Without a position, the newest record: retention may have relocated the message.
+    let shown = exact.or_else(|| found.rows.pop());
+    if let Some(shown) = &shown {
+        let is_same_place = |other: &QueriedMessage| {
+            other.physical_offset == shown.physical_offset
+                || (other.offset.is_some() && (other.queue, other.offset) == (shown.queue, shown.offset))
+        };
+        found.rows.retain(|other| other.group != shown.group || !is_same_place(other));
+    }
     let subtitle = html! { span.mono.id { (id) } (copy_button(page)) };
     let missing = page.t(
         "Its producer got no acknowledgement, it went to another topic, or it has expired.",
@@ -34,8 +45,14 @@ pub async fn show(page: &Page) -> Result<Reply> {
     );
     View::new(Section::Messages).title(page.t("Message", "消息详情")).subtitle(subtitle).show(html! {
         @for error in &found.errors { (failed(page, error)) }
-        // The newest record: retention may have relocated the message.
-        @if let Some(message) = found.rows.last() {
+        @if let Some(message) = &shown {
+            @if is_substitute {
+                (notice(Tone::Warn, page.t("The linked position could not be read. This is the newest message with the same ID.", "无法读取链接指向的位置。以下是具有相同 ID 的最新消息。")))
+            }
+            @if !found.rows.is_empty() {
+                (notice(Tone::Warn, page.t("Several records have this ID. The diagnosis and the timeline may describe another of them.", "有多条记录使用此 ID，消费诊断和消息轨迹可能描述的是其中另一条。")))
+                (card(page.t("Other records with this ID", "使用此 ID 的其他记录"), "", messages::message_table(page, &found.rows, false)))
+            }
             (why)
             div.columns {
                 (timeline?)
@@ -45,6 +62,26 @@ pub async fn show(page: &Page) -> Result<Reply> {
             section.card { (empty(page, icons::SEARCH, page.t("This message is not stored", "未找到该消息"), missing, None)) }
         }
     })
+}
+
+/// The message at the position in the URL, if it has this topic and id.
+async fn at_position(page: &Page, topic: &str, id: &str) -> Option<QueriedMessage> {
+    let (group, position) = page.params.get("at").split_once(':')?;
+    let group = group.to_owned();
+    let by = match position.split_once(':') {
+        Some((queue, offset)) => {
+            By::Place(wire::Place { group, queue: queue.parse().ok()?, offset: offset.parse().ok()? })
+        }
+        None => By::Record(wire::Record { group, physical_offset: position.parse().ok()? }),
+    };
+    let request = wire::QueryMessagesRequest {
+        topic: topic.to_owned(),
+        by: Some(by),
+        with_body: true,
+        ..Default::default()
+    };
+    let found = page.admin.query_messages(request).await.ok()?.messages;
+    found.into_iter().find(|message| message.message_id == id && message.topic == topic)
 }
 
 /// Explains the message for the group in the URL, or else for the topic's group with the greatest lag.
@@ -89,7 +126,7 @@ async fn why(page: &Page, topic: &str, id: &str) -> Markup {
     };
     let form = html! {
         form.inline action="message" {
-            (hidden("topic", topic)) (hidden("id", id))
+            (hidden("topic", topic)) (hidden("id", id)) (hidden("at", page.params.get("at")))
             (input(page.terms.consumer_group, "group").required().suggest(names.iter().copied()))
             button { (page.t("Explain", "诊断")) }
         }

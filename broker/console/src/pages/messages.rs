@@ -156,14 +156,23 @@ async fn newest(page: &Page, topic: &str) -> Result<Markup> {
     })
 }
 
-fn message_table(page: &Page, messages: &[QueriedMessage], with_body: bool) -> Markup {
+/// Empty for a retry or dead letter, whose position is not in the topic that it links to.
+fn position(message: &QueriedMessage) -> String {
+    match message.offset {
+        _ if message.origin.is_some() => String::new(),
+        Some(offset) => format!("{}:{}:{offset}", message.group, message.queue),
+        None => format!("{}:{}", message.group, message.physical_offset),
+    }
+}
+
+pub fn message_table(page: &Page, messages: &[QueriedMessage], with_body: bool) -> Markup {
     let t = page.terms;
     let rows = html! {
         @for message in messages {
             @let topic = message.origin.as_ref().map_or(&message.topic, |origin| &origin.topic);
             tr {
                 td { @if let Some(ms) = message.stored_ms { (format::time(ms)) } @else { (pill(Tone::Plain, page.t("Not visible", "尚不可见"))) } }
-                td { (message_link(topic, &message.message_id, "")) }
+                td { (message_link(topic, &message.message_id, &position(message), "")) }
                 td { (chips(&message.tag)) }
                 td { (chips(&message.keys)) }
                 td {

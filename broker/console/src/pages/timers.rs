@@ -36,7 +36,8 @@ fn timers(page: &Page, list: &wire::TimerPage) -> Markup {
                 td { (format::time(timer.deliver_at_ms)) }
                 td.n { (format::duration(page.language, timer.deliver_at_ms.saturating_sub(page.now_ms))) }
                 td { (topic_link(&timer.topic)) }
-                td { (message_link(&timer.origin_topic, &timer.message_id, "")) }
+                @let at = if timer.topic == timer.origin_topic { format!("{}:{}", timer.group, timer.physical_offset) } else { String::new() };
+                td { (message_link(&timer.origin_topic, &timer.message_id, &at, "")) }
                 td { (chips(&timer.keys)) }
                 td.n {
                     @if !timer.recall_handle.is_empty() && page.may(Intent::Produce(&timer.topic)) {

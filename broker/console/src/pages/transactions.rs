@@ -54,7 +54,7 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
         @for of in &list.transactions {
             @let is_parked = of.state() == State::Parked;
             tr {
-                td { (message_link(&of.topic, &of.message_id, "")) }
+                td { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) }
                 td { (topic_link(&of.topic)) }
                 td { @if is_parked { (pill(Tone::Warn, page.t("Parked", "已挂起"))) } @else { (pill(Tone::Info, page.t("Pending", "待确认"))) } }
                 td.n { (format::duration(page.language, page.now_ms.saturating_sub(of.stored_ms))) }
@@ -110,7 +110,7 @@ fn conflicts(page: &Page, list: &wire::ListTransactionConflictsResponse) -> Mark
     let rows = html! {
         @for of in &list.conflicts {
             tr {
-                td { @if of.message_id.is_empty() { span.mono.clip { (of.transaction_id) } } @else { (message_link(&of.topic, &of.message_id, "")) } }
+                td { @if of.message_id.is_empty() { span.mono.clip { (of.transaction_id) } } @else { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) } }
                 td { (topic_link(&of.topic)) }
                 td {
                     (pill(Tone::Bad, match of.kind() {
@@ -194,4 +194,9 @@ pub async fn resolve(page: &Page) -> Result<Reply> {
         "transactions",
         &[("view", page.params.get("view")), ("topic", page.params.get("topic"))],
     )
+}
+
+fn position(broker_group: &str, transaction_id: &str) -> String {
+    let id = ledgermq_common::TransactionId::parse(transaction_id);
+    id.map(|id| format!("{broker_group}:{}", id.half.get())).unwrap_or_default()
 }
