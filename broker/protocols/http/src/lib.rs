@@ -55,6 +55,7 @@ use std::time::Duration;
 use ledgermq_access::Source;
 use ledgermq_admin::AdminService;
 use ledgermq_edge::Edge;
+use ledgermq_edge::quotas::Quotas;
 
 use self::body::BodyBudget;
 pub use self::client::Client;
@@ -85,6 +86,7 @@ struct Shared {
     config: WebConfig,
     admin: AdminService,
     counters: Arc<Counters>,
+    quotas: Arc<Quotas>,
     bodies: BodyBudget,
     /// Apart from `bodies`, so that clients without a user cannot take the memory of those with one.
     anonymous_bodies: BodyBudget,
@@ -93,11 +95,11 @@ struct Shared {
 }
 
 impl Web {
-    pub fn new(config: WebConfig, admin: AdminService, counters: Arc<Counters>) -> Self {
+    pub fn new(config: WebConfig, admin: AdminService, counters: Arc<Counters>, quotas: Arc<Quotas>) -> Self {
         let (bodies, anonymous_bodies) =
             (BodyBudget::of_mib(BODIES_MIB), BodyBudget::of_mib(ANONYMOUS_BODIES_MIB));
         let (windows, tails) = Default::default();
-        Self(Arc::new(Shared { config, admin, counters, bodies, anonymous_bodies, windows, tails }))
+        Self(Arc::new(Shared { config, admin, counters, quotas, bodies, anonymous_bodies, windows, tails }))
     }
 
     pub fn admin(&self) -> &AdminService {

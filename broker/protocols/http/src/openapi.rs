@@ -113,6 +113,7 @@ fn describe(operation: &Operation) -> Value {
     let mut parameters: Vec<Value> = in_path
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
         .collect();
+    let required = schema["required"].as_array().cloned().unwrap_or_default();
     let has_body = ![Method::GET, Method::DELETE].contains(&operation.method);
     let body = match operation.payload {
         Payload::Parameters if has_body && !fields.is_empty() => {
@@ -133,7 +134,13 @@ fn describe(operation: &Operation) -> Value {
         }
     };
     if body.is_none() || operation.payload != Payload::Parameters {
-        parameters.extend(fields.into_iter().map(|(name, schema)| query_parameter(&name, schema)));
+        parameters.extend(fields.into_iter().map(|(name, schema)| {
+            let mut parameter = query_parameter(&name, schema);
+            if required.contains(&parameter["name"]) {
+                parameter["required"] = true.into();
+            }
+            parameter
+        }));
     }
     let headers = operation.headers.iter().chain(&["Request-Timeout-Ms", "Client-Id"]);
     parameters.extend(headers.map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })));

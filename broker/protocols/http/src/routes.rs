@@ -124,7 +124,7 @@ fn messaging() -> Vec<Operation> {
         .with(Payload::Parameters, &["Last-Event-ID"]),
         Operation::typed(
             Method::GET,
-            "/v1/topics/{topic}/keys/{key}",
+            "/v1/topics/{topic}/keys",
             "get_latest",
             keys::latest,
             "Returns the latest message with a key in a NORMAL topic, which is usually compacted. The status is 404 if \
@@ -132,10 +132,25 @@ fn messaging() -> Vec<Operation> {
         ),
         Operation::typed(
             Method::DELETE,
-            "/v1/topics/{topic}/keys/{key}",
+            "/v1/topics/{topic}/keys",
             "delete_key",
             keys::delete,
             "Sends a tombstone: a message with this key and a null body. Compaction then removes the key.",
+        ),
+        Operation::typed(
+            Method::GET,
+            "/v1/topics/{topic}/keys/{key}",
+            "get_latest_by_path",
+            keys::latest_by_path,
+            "Like `get_latest`, with the key in the path. Clients resolve the keys `.` and `..` to other paths.",
+        ),
+        Operation::typed(
+            Method::DELETE,
+            "/v1/topics/{topic}/keys/{key}",
+            "delete_key_by_path",
+            keys::delete_by_path,
+            "Like `delete_key`, with the key in the path. Prefer `delete_key`: a client may resolve the key `..` to the \
+             path that deletes the topic.",
         ),
         Operation::typed(
             Method::POST,

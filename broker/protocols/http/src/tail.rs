@@ -29,6 +29,7 @@ use ledgermq_edge::codes::{CallFailed, topic_not_found};
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::{Code, Delivered, Filter, GroupRequest, GroupResponse, OffsetQuery, Refused};
 use ledgermq_edge::offsets::QueueOf;
+use ledgermq_edge::quotas::{Consumer, Grant};
 use ledgermq_edge::response_budget::bytes_of;
 use ledgermq_edge::topics::HostedTopic;
 use ledgermq_edge::users::Intent;
@@ -300,10 +301,21 @@ impl Tail {
                     call.authorize(Intent::BrowseTopic(self.topic.as_str()))?;
                 }
                 for (queue, range) in std::mem::take(&mut behind) {
+                    let before = self.positions.0.get(&queue).copied();
+                    if before == Some(range.end) {
+                        continue;
+                    }
+                    // The leader exempts queries by position from quotas, so this node charges them.
+                    let consumer = Consumer {
+                        context: &call.context,
+                        topic: self.topic.as_str(),
+                        consumer_group: "",
+                        wanted: RECEIVE_BATCH_MESSAGES_MAX,
+                    };
+                    let grant = call.web.0.quotas.grant(&consumer).await;
                     call.context = call.client.context()?;
                     let mut events = Events::default();
-                    let before = self.positions.0.get(&queue).copied();
-                    match self.read(&call, &queue, &range, &mut events).await {
+                    match self.read(&call, &queue, &range, grant, &mut events).await {
                         // An open transaction holds the position back.
                         Ok(next) if next < range.end && Some(next) > before => behind.push((queue, range)),
                         Err(problem) if !problem.is_retryable() => return Err(problem),
@@ -324,6 +336,7 @@ impl Tail {
         call: &Call,
         queue: &Queue,
         range: &Range<u64>,
+        grant: Grant<'_>,
         events: &mut Events,
     ) -> Result<u64, Problem> {
         let position = self.position(queue, range)?;
@@ -333,7 +346,7 @@ impl Tail {
             let gap = serde_json::json!({ "broker_group": queue.0, "queue": queue.1, "from_offset": position, "to_offset": from });
             events.push(Some("gap"), Some(&self.positions.encode()), &gap);
         }
-        let count = (range.end - from).min(RECEIVE_BATCH_MESSAGES_MAX.into());
+        let count = (range.end - from).min(grant.messages().into());
         if count == 0 {
             return Ok(from);
         }
@@ -345,9 +358,11 @@ impl Tail {
         let (mut messages, next) = fitted.map_err(Refused::from)?.0?;
         // Behind a gap, the leader may return messages that are newer than the polled end.
         messages.retain(|delivered| delivered.offset.is_none_or(|offset| offset.get() < range.end));
+        messages.retain(|delivered| matches(&self.filter, &delivered.message));
+        grant.settle(&messages);
         let next = next.min(range.end);
         let (mut presenter, mut announced) = (Presenter::default(), from);
-        for delivered in messages.into_iter().filter(|delivered| matches(&self.filter, &delivered.message)) {
+        for delivered in messages {
             announced = delivered.offset.map_or(next, |offset| offset.get() + 1);
             self.positions.0.insert(queue.clone(), announced);
             events.push(None, Some(&self.positions.encode()), &presenter.present(delivered, Some(&queue.0)));

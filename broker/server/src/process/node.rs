@@ -101,7 +101,7 @@ impl Node {
         &self.stalls
     }
 
-    pub fn quotas(&self) -> &Quotas {
+    pub fn quotas(&self) -> &Arc<Quotas> {
         &self.quotas
     }
 

@@ -19,7 +19,12 @@ pub async fn serve(
 ) {
     let Some(port) = port else { return };
     tracing::info!(address = %port.local_addr(), "serving the HTTP API and the console");
-    let web = Web::new(web_config(node.config()), admin, Arc::clone(node.web_counters()));
+    let web = Web::new(
+        web_config(node.config()),
+        admin,
+        Arc::clone(node.web_counters()),
+        Arc::clone(node.quotas()),
+    );
     let pages = ledgermq_console::router(web.clone());
     web.serve(port.into_incoming(closing), pages).await;
 }

@@ -68,6 +68,8 @@ fn passwords_and_tokens_work_on_every_node_with_the_permissions_and_audit_of_all
         ("POST", "/v1/topics/orders/groups/g/extend?handles=x&invisible_ms=9"),
         ("POST", "/v1/topics/orders/groups/g/dead-letter?handles=x"),
         ("GET", "/v1/topics/orders/events"),
+        ("GET", "/v1/topics/orders/keys?key=k"),
+        ("DELETE", "/v1/topics/secret/keys?key=k"),
         ("GET", "/v1/topics/orders/keys/k"),
         ("DELETE", "/v1/topics/secret/keys/k"),
         ("DELETE", "/v1/topics/orders"),

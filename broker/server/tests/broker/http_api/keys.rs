@@ -44,6 +44,11 @@ fn a_compacted_topic_keeps_the_latest_message_of_each_key_across_a_restart() {
         }
     }
     http.request("DELETE", "/v1/topics/prices/keys/item-7", "").ok();
+    http.send("prices", "key=..", "dots");
+    assert_eq!(http.get("/v1/topics/prices/keys?key=..").ok()["body"], "dots");
+    http.request("DELETE", "/v1/topics/prices/keys?key=..", "").ok();
+    assert_eq!(http.get("/v1/topics/prices/keys?key=..").status, 404);
+    assert_eq!(http.request("DELETE", "/v1/topics/prices/keys", "").status, 400);
     let check_latest = || {
         assert_eq!(latest("item-3").ok()["body"], "price-3-2");
         assert_eq!([latest("item-7").status, latest("item-8").status], [404, 404]);

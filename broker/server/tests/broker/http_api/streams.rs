@@ -105,3 +105,24 @@ fn a_tail_that_resumes_behind_the_retention_is_told_of_the_gap() {
     assert_eq!((gap.name.as_str(), gap.id.as_str()), ("gap", "g/0:1"));
     assert_eq!(gap.data, json!({ "broker_group": "g", "queue": 0, "from_offset": 0, "to_offset": 1 }));
 }
+
+#[test]
+fn a_tail_is_paced_by_the_quota_of_its_topic() {
+    let cluster = start(1);
+    let http = Http::of(&cluster.nodes[0]);
+    http.post("/v1/topics/orders/batch", json!({ "messages": vec![json!({ "body": "x" }); 60] }).to_string())
+        .ok();
+    http.request("PUT", "/v1/quotas/consume/topic/orders", r#"{"messages_per_second": 40}"#).ok();
+    crate::support::eventually("a paced read", || {
+        let messages = http.events("GET", "/v1/topics/orders/events?from=beginning").messages(60);
+        assert!(
+            (0..).zip(messages).all(|(offset, message)| message["offset"] == offset),
+            "loss or duplicates"
+        );
+        let (_, metrics) = cluster.nodes[0].http("/metrics");
+        metrics
+            .lines()
+            .any(|line| line.starts_with("ledgermq_quota_paced_total") && !line.ends_with(" 0"))
+            .then_some(())
+    });
+}
