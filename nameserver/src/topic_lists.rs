@@ -32,6 +32,7 @@ struct List {
     /// `None` after a whole list, which a leader of an older release sends.
     position: Option<pb::ListPosition>,
     revoked_perm: u8,
+    reopened_ms: u64,
     has_overflowed: bool,
 }
 
@@ -43,6 +44,7 @@ pub(crate) struct Change {
     changed: BTreeMap<TopicName, TopicDescription>,
     deleted: Vec<String>,
     revoked_perm: u32,
+    reopened_ms: u64,
 }
 
 impl Change {
@@ -61,13 +63,13 @@ impl Change {
             (None, Some(update)) => update,
             (None, None) => return Ok(None),
         };
-        let pb::TopicUpdate { from, to, page, changed, deleted, revoked_perm } = update;
+        let pb::TopicUpdate { from, to, page, changed, deleted, revoked_perm, reopened_ms } = update;
         if let Some(name) = to.as_ref().and_then(|to| to.listed_through.as_deref()) {
             TopicName::parse(name)?;
         }
         count("update.deleted", deleted.len(), TOPICS_PER_REQUEST_MAX)?;
         let page = page.map(|page| read_topics(page.topics)).transpose()?;
-        Ok(Some(Self { from, to, page, changed: read_topics(changed)?, deleted, revoked_perm }))
+        Ok(Some(Self { from, to, page, changed: read_topics(changed)?, deleted, revoked_perm, reopened_ms }))
     }
 }
 
@@ -75,9 +77,11 @@ impl TopicLists {
     pub(crate) fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge {
         let Some(list) = self.groups.get(group) else { return TopicKnowledge::Unknown };
         match list.topics.get(topic) {
-            Some(known) => {
-                TopicKnowledge::Known(TopicDescription { revoked_perm: list.revoked_perm, ..known.clone() })
-            }
+            Some(known) => TopicKnowledge::Known(TopicDescription {
+                revoked_perm: list.revoked_perm,
+                reopened: known.reopened.max(UnixMillis(list.reopened_ms)),
+                ..known.clone()
+            }),
             None if list.has_overflowed || listed_through(&list.position).is_some() => {
                 TopicKnowledge::Unknown
             }
@@ -95,7 +99,7 @@ impl TopicLists {
 
     /// Returns whether a route may have changed, or `None` if the change does not continue the list.
     pub(crate) fn apply(&mut self, group: &GroupName, change: Change) -> Option<bool> {
-        let Change { from, to, page, changed, deleted, revoked_perm } = change;
+        let Change { from, to, page, changed, deleted, revoked_perm, reopened_ms } = change;
         if from.is_some() && from != self.position(group) {
             return None;
         }
@@ -115,7 +119,7 @@ impl TopicLists {
         }
         deleted.iter().for_each(|name| self.remove(&mut list, name));
         changed.into_values().for_each(|topic| self.insert(&mut list, topic));
-        self.groups.insert(group.clone(), List { position: to, revoked_perm, ..list });
+        self.groups.insert(group.clone(), List { position: to, revoked_perm, reopened_ms, ..list });
         Some(is_changed)
     }
 
@@ -167,6 +171,7 @@ fn read_topics(topics: Vec<pb::TopicRoute>) -> Result<BTreeMap<TopicName, TopicD
             is_mixed: false,
             config: ledgermq_edge::topic_config::read(topic.config),
             revoked_perm: 0,
+            reopened: UnixMillis(topic.reopened_ms),
         };
         Ok((name, description))
     };

@@ -88,6 +88,10 @@ impl TopicRoutes for Routes {
             .map(|(_, topic)| topic.clone())
     }
 
+    fn reopened_ms(&self) -> u64 {
+        0
+    }
+
     fn revoked_perm(&self) -> u8 {
         0
     }

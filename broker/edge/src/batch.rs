@@ -418,6 +418,7 @@ mod tests {
                 is_mixed: false,
                 config: Default::default(),
                 revoked_perm: 0,
+                reopened: Default::default(),
             },
         });
         (topic, hosted.to_vec())

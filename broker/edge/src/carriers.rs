@@ -13,7 +13,8 @@
 //! under way together at the moment of the change may both be stored.
 //!
 //! A group whose route offers no write queue is only asked whether the message is a duplicate. It is chosen if all
-//! groups are closed, and its leader then gives the error.
+//! groups are closed, and its leader then gives the error. After it has reopened, the group that stood in for it is
+//! asked first, as long as first tries are remembered.
 
 use ledgermq_common::GroupName;
 use ledgermq_common::clock::UnixMillis;
@@ -26,6 +27,8 @@ use crate::group_call::TopicDescription;
 pub const REPEATS_ONLY: u32 = u32::MAX;
 /// Longer than an edge believes that a group lacks a topic.
 const KNOWN_AFTER_MS: u64 = 5_000;
+/// Longer than an edge believes that a group is still closed.
+const REOPENING_KNOWN_AFTER_MS: u64 = 60_000;
 
 /// Where a message goes.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,7 +73,11 @@ impl Choice {
         } else {
             self.asked_first.push(group.clone());
         }
-        joined_ms_ago > KNOWN_AFTER_MS + MESSAGE_ID_WINDOW_MS
+        let has_just_reopened = topics.iter().any(|topic| {
+            topic.reopened.get() > 0
+                && now.saturating_ms_since(topic.reopened) <= REOPENING_KNOWN_AFTER_MS + MESSAGE_ID_WINDOW_MS
+        });
+        joined_ms_ago > KNOWN_AFTER_MS + MESSAGE_ID_WINDOW_MS && !has_just_reopened
     }
 
     /// `None` if it was shown no group.

@@ -360,6 +360,8 @@ pub struct TopicDescription {
     pub config: ledgermq_common::topic_config::TopicConfig,
     /// The permission bits that are revoked for all topics of the broker group.
     pub revoked_perm: u8,
+    /// When the topic last became writable again in this broker group; 0 if never.
+    pub reopened: UnixMillis,
 }
 
 impl TopicDescription {

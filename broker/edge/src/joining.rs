@@ -26,7 +26,7 @@ impl JoinableTopic {
 
 impl Edge {
     /// `None` if each send must go through [`Self::send`]: the topic is unknown here, compacted or not of type NORMAL,
-    /// or one of its broker groups is new to it or takes no writes.
+    /// or one of its broker groups is new to it, takes no writes or has just reopened.
     pub fn joinable_topic(&self, context: &CallContext, topic: &TopicName) -> Option<JoinableTopic> {
         let mut groups = Vec::new();
         for group in self.shared.topology.cluster()?.groups.keys() {

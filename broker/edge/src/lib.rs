@@ -89,6 +89,7 @@ pub mod receive;
 pub mod record_batches;
 pub mod refused;
 pub mod registry_client;
+mod regrouped;
 pub mod response_budget;
 pub mod route_updates;
 mod send;

@@ -172,6 +172,7 @@ mod tests {
                 is_mixed: false,
                 config: Default::default(),
                 revoked_perm: 0,
+                reopened: Default::default(),
             },
         };
         queues.iter().enumerate().map(group).collect()

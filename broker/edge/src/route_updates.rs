@@ -42,6 +42,9 @@ pub trait TopicRoutes: Debug + Send + Sync {
     fn topic_after(&self, name: &str) -> Option<TopicDescription>;
 
     fn revoked_perm(&self) -> u8;
+
+    /// When the broker group last got its write permission back; 0 if never.
+    fn reopened_ms(&self) -> u64;
 }
 
 /// Returns the update for a list at `position`, and whether the list is current after it.
@@ -68,6 +71,7 @@ pub(crate) fn next(
         to: Some(ListPosition { index: version.index, log_time_ms: version.log_time_ms, listed_through }),
         page,
         revoked_perm: routes.revoked_perm().into(),
+        reopened_ms: routes.reopened_ms(),
         ..TopicUpdate::default()
     };
     for name in names {
@@ -99,5 +103,6 @@ fn route(topic: &TopicDescription) -> TopicRoute {
         placement: topic.placement.as_deref().map(placement::write),
         config: topic_config::write(&topic.config),
         revoked_perm: topic.revoked_perm.into(),
+        reopened_ms: topic.reopened.get(),
     }
 }

@@ -126,6 +126,7 @@ impl Edge {
                 is_mixed: false,
                 config: Default::default(),
                 revoked_perm: 0,
+                reopened: Default::default(),
             },
         });
         Ok(expected.collect())

@@ -29,6 +29,8 @@ pub struct TopicView {
     pub config: TopicConfig,
     /// The permission bits that are revoked for all topics of the broker group.
     pub revoked_perm: u8,
+    /// When the topic last became writable again in this broker group; 0 if never.
+    pub reopened: UnixMillis,
 }
 
 impl TopicView {
@@ -380,6 +382,7 @@ fn topic_view(applied: &Applied, id: TopicId) -> Option<TopicView> {
         is_mixed: applied.mixed.contains_key(&id),
         config: applied.topic_config(id),
         revoked_perm: applied.configs.revoked_perm,
+        reopened: applied.configs.reopened.of(id),
     })
 }
 

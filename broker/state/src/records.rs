@@ -232,6 +232,7 @@ records! {
     OffsetVersion GroupOptions ForbiddenTopics
     Quotas
     CatalogTopic LastCatalogId PartitionGroup PartitionGroupMember PartitionOffset
+    TopicReopened GroupReopened
     Seal PendingSeal
     SessionRetention
 }

@@ -3,6 +3,8 @@
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 
+use super::applied::timers::TIMER_QUEUE;
+use super::command::Record;
 use super::machine::BrokerState;
 use super::names::TopicId;
 use super::timers::TimerKey;
@@ -78,6 +80,20 @@ impl BrokerState {
         let applied = self.applied_state();
         let carried = applied.keeping.carried.iter().find(|(_, at)| **at == place);
         carried.map_or(place, |(&identity, _)| identity)
+    }
+
+    /// The record of a delayed message that the deduplication window has as a timer.
+    pub fn scheduled_before(&self, topic: TopicId, record: &Record<'_>) -> Option<PhysicalOffset> {
+        let first = self.stored_before(topic, [(record.id, record.fingerprint())])?.pop()?;
+        (first.queue.get() == TIMER_QUEUE).then_some(PhysicalOffset(first.offset.get()))
+    }
+
+    /// Without the delivery time, this examines every remembered recall.
+    pub fn is_recalled(&self, deliver_at: Option<UnixMillis>, physical: PhysicalOffset) -> bool {
+        match deliver_at {
+            Some(deliver_at) => self.timer(deliver_at, physical) == TimerState::Recalled,
+            None => self.applied_state().timers.recalled().iter().any(|key| key.physical == physical),
+        }
     }
 
     pub fn timer(&self, deliver_at: UnixMillis, physical: PhysicalOffset) -> TimerState {

@@ -656,6 +656,7 @@ fn write_topic(topic: TopicDescription) -> pb::Topic {
         is_mixed: topic.is_mixed,
         config: crate::topic_config::write(&topic.config),
         revoked_perm: topic.revoked_perm.into(),
+        reopened_ms: topic.reopened.get(),
     }
 }
 
@@ -669,6 +670,7 @@ fn read_topic(topic: pb::Topic) -> Result<TopicDescription, NameError> {
         is_mixed: topic.is_mixed,
         config: crate::topic_config::read(topic.config),
         revoked_perm: u8::try_from(topic.revoked_perm).unwrap_or_default(),
+        reopened: UnixMillis(topic.reopened_ms),
     })
 }
 

@@ -60,5 +60,5 @@ pub(crate) async fn delete(call: Call, parameters: KeyParameters) -> Result<Json
     let (topic, sender) = (topic_name(call.path("topic"))?, call.web.sender(&call.context, &call.headers)?);
     let mut tombstone = Message { body: Bytes::new(), ..new.build(topic, random_id(), "-".into(), &sender)? };
     tombstone.properties.is_body_null = true;
-    call.web.send_one(&call.context, tombstone).await.map(Json)
+    call.web.send_one(&call.context, tombstone, false).await.map(Json)
 }

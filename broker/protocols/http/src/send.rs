@@ -104,7 +104,7 @@ impl Web {
     ) -> Result<SendResult, Problem> {
         self.edge().guard().authorize(context, [Intent::Produce(topic)])?;
         let (body, sender) = (message.take_body()?, self.sender(context, &HeaderMap::new())?);
-        self.send_one(context, message.build(topic_name(topic)?, random_id(), body, &sender)?).await
+        self.send_one(context, message.build(topic_name(topic)?, random_id(), body, &sender)?, false).await
     }
 
     /// Cancels a delayed message, and returns its id.
@@ -129,14 +129,18 @@ impl Web {
         })
     }
 
+    /// `may_be_retry`: the client has chosen the id, so it may have sent the message in a batch before.
     pub(crate) async fn send_one(
         &self,
         context: &CallContext,
         message: Message,
+        may_be_retry: bool,
     ) -> Result<SendResult, Problem> {
         let id = message.id.clone();
-        let mut results =
-            self.store(context, vec![message], false).await.map_err(|refused| failed(refused, id))?;
+        let mut results = self
+            .store(context, vec![message], false, may_be_retry)
+            .await
+            .map_err(|refused| failed(refused, id))?;
         results.pop().ok_or_else(|| Problem::of(Code::InternalServerError, "the leader returned no result"))
     }
 
@@ -145,17 +149,43 @@ impl Web {
         context: &CallContext,
         messages: Vec<Message>,
         as_batch: bool,
+        may_be_retry: bool,
     ) -> Result<Vec<SendResult>, Refused> {
+        let mut messages = Arc::new(messages);
+        if may_be_retry
+            && let Some(stored) = self.edge().stored_elsewhere(context, &messages, as_batch).await?
+        {
+            return Ok(results(&messages, stored));
+        }
         let admitted = self.edge().admit_send()?;
         let (messages, stored) = if as_batch {
-            let batch = self.edge().store_batch(context, &admitted, messages, "").await?;
+            let batch =
+                self.edge().store_batch(context, &admitted, Arc::unwrap_or_clone(messages), "").await?;
             (batch.messages, batch.stored)
         } else {
-            let mut messages = Arc::new(messages);
             let stored = self.edge().send(context, &admitted, &mut messages).await?;
             (messages, stored)
         };
-        Ok(messages.iter().zip(stored).map(|(message, stored)| result(message, stored)).collect())
+        Ok(results(&messages, stored))
+    }
+
+    /// Events are independent, so a batch of which a part is stored already is split until each part is new or stored.
+    async fn store_events(
+        &self,
+        context: &CallContext,
+        events: &[Message],
+    ) -> Result<Vec<SendResult>, Refused> {
+        let (mut results, mut parts) = (Vec::new(), vec![events]);
+        while let Some(part) = parts.pop() {
+            match self.store(context, part.to_vec(), true, true).await {
+                Err(refused) if refused.code == Code::PreconditionFailed && part.len() > 1 => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.extend([second, first]);
+                }
+                stored => results.extend(stored?),
+            }
+        }
+        Ok(results)
     }
 }
 
@@ -168,7 +198,9 @@ pub(crate) async fn send(call: Call, parameters: SendParameters) -> Result<Json<
     } else {
         call.context
     };
-    call.web.send_one(&context, message).await.map(Json)
+    let may_be_retry =
+        call.headers.contains_key("Idempotency-Key") || message.properties.user.contains_key("ce_id");
+    call.web.send_one(&context, message, may_be_retry).await.map(Json)
 }
 
 pub(crate) fn read_message(
@@ -243,7 +275,13 @@ pub(crate) async fn batch(call: Call, _: NoParameters) -> Result<Json<BatchResul
             format!("messages[{index}]: delay, deliver_at and lite_topic need /v1/topics/{{topic}}/batch");
         return Err(Problem::of(Code::MessagePropertyConflictWithType, detail));
     }
-    let stored = call.web.store(&call.context, messages, unfit.is_none()).await;
+    let stored = if media_type(&call.headers) == cloud_events::BATCHED {
+        call.web.store_events(&call.context, &messages).await
+    } else {
+        let may_be_retry = call.headers.contains_key("Idempotency-Key")
+            || messages.iter().any(|message| !message.id.starts_with(&key));
+        call.web.store(&call.context, messages, unfit.is_none(), may_be_retry).await
+    };
     Ok(Json(BatchResult { messages: stored.map_err(|refused| failed(refused, key))? }))
 }
 
@@ -344,6 +382,10 @@ fn failed(refused: Refused, key: String) -> Problem {
                            type of a message, and message_type in PUT /v1/topics/{topic} that of a new topic";
     }
     problem
+}
+
+fn results(messages: &[Message], stored: Vec<Stored>) -> Vec<SendResult> {
+    messages.iter().zip(stored).map(|(message, stored)| result(message, stored)).collect()
 }
 
 fn result(message: &Message, stored: Stored) -> SendResult {

@@ -77,6 +77,7 @@ pub fn describe(
         is_mixed: false,
         config: TopicConfig::default(),
         revoked_perm: 0,
+        reopened: Default::default(),
     });
     let is_configured = [PERM, READ_QUEUES, WRITE_QUEUES].iter().any(|of| topic.config.get(of).is_some());
     if !is_configured && perm != topic.config.perm() {

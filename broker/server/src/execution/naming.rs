@@ -179,6 +179,7 @@ pub fn describe_view(topic: &TopicView) -> Option<TopicDescription> {
         is_mixed: topic.is_mixed,
         config: topic.config.clone(),
         revoked_perm: topic.revoked_perm,
+        reopened: topic.reopened,
     })
 }
 

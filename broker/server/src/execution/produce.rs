@@ -17,6 +17,7 @@
 //! | a quota is exceeded | paced or TOO_MANY_REQUESTS ([`ledgermq_edge::quotas`]); a repeat gets its first answer |
 //! | the client has stopped waiting | not proposed: it would cost an fsync for nobody |
 //! | the message id is in the window | OK with the first place; nothing is stored again |
+//! | the same, but that message was recalled or rolled back | PRECONDITION_FAILED |
 //! | of a batch some ids are, others are not | PRECONDITION_FAILED; nothing is stored |
 //!
 //! A send of many plain messages becomes one [batch record](super::record_batches::append).
@@ -343,6 +344,12 @@ async fn store(
     if has_headers && hosted.state.feature_level() < features::HEADERS {
         return Err(Refused::from(validate::Invalid::HeadersBelowLevel { group: hosted.name.clone() }).into());
     }
+    // So that a rejected request stores none of its other messages.
+    if let Entry::Delayed(messages) = &entry
+        && messages.len() > 1
+    {
+        timers::check_not_recalled(hosted, first.id, messages)?;
+    }
     let _pass = match quota::admit(hosted, context, sent, is_joined) {
         Admission::Now(pass) => pass,
         Admission::Later(turn) => return Ok(GroupResponse::Paced(turn)),
@@ -354,9 +361,14 @@ async fn store(
             assert_eq!(stored.len(), sent.len(), "apply answers once for each message");
             sent.iter().zip(stored).map(|(sent, at)| in_queue(hosted, sent, at)).collect()
         }
-        Answer::Halves(halves) => transaction::stored(hosted, context, first.id, sent, halves),
+        Answer::Halves(halves) => transaction::stored(hosted, context, first.id, sent, halves)?,
         Answer::Scheduled(scheduled) => match &entry {
-            Entry::Delayed(messages) => timers::stored(hosted, first.id, messages, scheduled),
+            Entry::Delayed(messages) => {
+                if scheduled.iter().any(|at| at.repeated) {
+                    timers::check_not_recalled(hosted, first.id, messages)?;
+                }
+                timers::stored(hosted, first.id, messages, scheduled)
+            }
             _ => return Err(unexpected("a send", &Answer::Scheduled(scheduled))),
         },
         Answer::BatchPartlyStored(partly) => return Err(partly_stored(sent, partly).into()),
@@ -465,6 +477,16 @@ fn first_places(hosted: &HostedGroup, sent: &[Sent<'_>]) -> Result<Vec<Stored>, 
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let first = places.iter().position(Option::is_some).unwrap_or(0);
     Err(BatchPartlyStored { stored: number(known.len()), first: number(first) })
+}
+
+/// A duplicate is acknowledged only if its original was or can still be delivered.
+pub(super) fn original_has_ended(id: &str, how: &str) -> Refused {
+    let why = format!(
+        "a message with the id \"{}\" and the same content was {how}, and will not be delivered; to send it again, give \
+         it another id",
+        excerpt(id)
+    );
+    Refused::new(Code::PreconditionFailed, why)
 }
 
 fn partly_stored(sent: &[Sent<'_>], partly: BatchPartlyStored) -> Refused {

@@ -5,6 +5,7 @@
 //! | the delivery time is further away than `topics.delay_max_s` | ILLEGAL_DELIVERY_TIME |
 //! | it is past | OK; delivered at once |
 //! | the message id is in the window | OK with the first place and the first recall handle |
+//! | the same, and that message was recalled | PRECONDITION_FAILED: storing it would let a late retry undo the recall |
 //!
 //! | Condition of a recall | Answer |
 //! |---|---|
@@ -52,6 +53,23 @@ pub(super) fn delayed<'a>(
         Ok((UnixMillis(at_ms), Record { deliver_at_ms: Some(at_ms), ..record }))
     });
     delayed.collect()
+}
+
+/// Fails if a message is the duplicate of one that will never be delivered.
+pub(super) fn check_not_recalled(
+    hosted: &HostedGroup,
+    topic: TopicId,
+    messages: &[(UnixMillis, Record<'_>)],
+) -> Result<(), Refused> {
+    for (_, record) in messages {
+        let Some(physical) = hosted.state.scheduled_before(topic, record) else { continue };
+        let first = read_at(hosted, hosted.state.timer_place(physical));
+        let deliver_at = first.and_then(|first| first.properties.deliver_at_ms).map(UnixMillis);
+        if hosted.state.is_recalled(deliver_at, physical) {
+            return Err(super::produce::original_has_ended(record.id, "recalled"));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn stored(

@@ -3,6 +3,7 @@
 //! | Condition | Answer |
 //! |---|---|
 //! | half stored, or stored before under its message id | OK with the transaction id; `offset` is the half's place in the log |
+//! | half stored before, and rolled back since | PRECONDITION_FAILED, before the producer runs its local transaction |
 //! | too many transactions without an outcome | TOO_MANY_REQUESTS |
 //! | decided now, or the same way before | OK |
 //! | decided the other way before | PRECONDITION_FAILED with the decision taken |
@@ -73,16 +74,22 @@ pub(super) fn stored(
     topic: TopicId,
     sent: &[Sent<'_>],
     halves: Vec<HalfAt>,
-) -> Vec<Stored> {
+) -> Result<Vec<Stored>, Refused> {
     let sender = ProducerHash::of(&context.client_id);
     hosted.check_back.sent(halves.iter().map(|at| at.transaction), sender);
     let stored = sent.iter().zip(halves).map(|(sent, at)| {
         let message = MessageIdHash::of(sent.message.id.as_bytes());
+        if at.repeated
+            && let Some(TransactionState::Decided { decision: Decision::Rollback, .. }) =
+                hosted.state.transaction(at.transaction, message)
+        {
+            return Err(super::produce::original_has_ended(&sent.message.id, "rolled back"));
+        }
         if waits_for_sender(sent.message) {
             hosted.check_back.waits_for_sender(at.transaction, message, sender);
         }
         let transaction = hosted.state.transaction_id(topic, at.transaction, message);
-        Stored { place: StoredAs::Half(transaction), is_repeat: at.repeated, physical: None }
+        Ok(Stored { place: StoredAs::Half(transaction), is_repeat: at.repeated, physical: None })
     });
     stored.collect()
 }

@@ -98,6 +98,10 @@ impl TopicRoutes for Routes {
         later.find_map(|topic| listed(&topic))
     }
 
+    fn reopened_ms(&self) -> u64 {
+        self.0.reopened().get()
+    }
+
     fn revoked_perm(&self) -> u8 {
         self.0.revoked_perm()
     }

@@ -30,6 +30,7 @@ pub(crate) mod progress;
 pub(crate) mod quotas;
 mod record_batches;
 pub(crate) mod relocation;
+mod reopening;
 pub(crate) mod retention;
 pub(crate) mod retries;
 mod roster;

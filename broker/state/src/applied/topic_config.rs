@@ -44,6 +44,7 @@ type KvConfig = BTreeMap<String, BTreeMap<String, String>>;
 pub(crate) struct Configs {
     pub(crate) topics: TopicMap<TopicConfig>,
     pub(crate) revoked_perm: u8,
+    pub(crate) reopened: super::reopening::Reopened,
     kv: Arc<KvConfig>,
 }
 
@@ -102,6 +103,7 @@ impl Applied {
     }
 
     pub(super) fn set_topic_config(&mut self, topic: TopicId, config: TopicConfig) {
+        self.note_topic_reopening(topic, &config);
         if !config.is_empty() {
             self.configs.topics.insert(topic, config);
         } else if self.configs.topics.remove(&topic).is_none() {
@@ -128,6 +130,7 @@ impl Applied {
 
     pub(super) fn set_revoked_perm(&mut self, command: SetRevokedPerm) -> Answer {
         let SetRevokedPerm { mask, revoked } = command;
+        self.note_group_reopening(mask & !revoked);
         self.configs.revoked_perm = (self.configs.revoked_perm & !mask) | (revoked & mask);
         self.dirty.insert(RecordKey::RevokedPerm(Alone));
         Answer::ConfigSet(true)

@@ -64,6 +64,8 @@ pub(crate) struct WindowKey {
     id: u128,
     /// ... and of the content, where that counts.
     whole: u128,
+    /// The same, except for an event: the key that it had below [`features::EVENT_IDENTITY`].
+    former: u128,
 }
 
 impl WindowKey {
@@ -83,8 +85,17 @@ impl WindowKey {
         let id = id_hash(seed, topic, id);
         let content_counts =
             level >= features::REPEATS_HAVE_ONE_CONTENT && !defects::is_active(Defect::RepeatById);
-        let content = if content_counts { u128::from(fingerprint().get()) << 64 } else { 0 };
-        Self { id, whole: id ^ content }
+        if !content_counts {
+            return Self::of_id(id);
+        }
+        let (fingerprint, with) = (fingerprint(), |content: u64| id ^ (u128::from(content) << 64));
+        let former = with(fingerprint.get());
+        let whole = if level >= features::EVENT_IDENTITY { with(fingerprint.essential()) } else { former };
+        Self { id, whole, former }
+    }
+
+    fn of_id(id: u128) -> Self {
+        Self { id, whole: id, former: id }
     }
 
     /// Of a message that is not in a command (yet).
@@ -96,13 +107,13 @@ impl WindowKey {
     pub(crate) fn of_failure(group: ConsumerGroupId, delivered: PhysicalOffset, reset: ResetMark) -> Self {
         let place = [delivered.get().to_le_bytes(), reset.get().to_le_bytes()].concat();
         let id = id_hash(FAILURE_SEED, TopicId(group.get()), &place);
-        Self { id, whole: id }
+        Self::of_id(id)
     }
 
     /// Of a batch record without a producer id.
     pub(crate) fn of_batch(topic: TopicId, identity: u128) -> Self {
         let id = id_hash(BATCH_SEED, topic, &identity.to_le_bytes());
-        Self { id, whole: id }
+        Self::of_id(id)
     }
 
     /// The same for all messages with one id.
@@ -160,7 +171,7 @@ impl MessageIdWindow {
     }
 
     pub(crate) fn find(&self, key: WindowKey) -> Option<WindowEntry> {
-        let is_same = |found: u128| found == key.whole || found == key.id;
+        let is_same = |found: u128| found == key.whole || found == key.former || found == key.id;
         let hash = key.id as u64;
         let found =
             self.by_key[table_of(hash)].find(hash, |&low| is_same(self.at(whole(low, self.oldest)).key));
@@ -169,7 +180,11 @@ impl MessageIdWindow {
             self.same_id.range((lower, upper, 0)..=(lower, upper, u64::MAX)).next().map(|entry| entry.2)
         };
         let sequence = found.map(|&low| whole(low, self.oldest));
-        sequence.or_else(|| in_set(key.whole)).or_else(|| in_set(key.id)).map(|sequence| *self.at(sequence))
+        sequence
+            .or_else(|| in_set(key.whole))
+            .or_else(|| in_set(key.former))
+            .or_else(|| in_set(key.id))
+            .map(|sequence| *self.at(sequence))
     }
 
     /// The tables are far larger than the processor's caches. With nothing between the looks, it waits for the
@@ -352,7 +367,7 @@ mod tests {
     #[test]
     fn many_messages_with_one_id_are_found_and_expire_without_lengthening_probes() {
         let id = key(1, b"reused").id;
-        let of_content = |content: u64| WindowKey { id, whole: id ^ (u128::from(content) << 64) };
+        let of_content = |content: u64| WindowKey { id, former: id, whole: id ^ (u128::from(content) << 64) };
         let mut window = MessageIdWindow::default();
         for content in 1..=1_000 {
             assert_eq!(window.find(of_content(content)), None);

@@ -9,12 +9,13 @@
 //! | body; of a gzip stream all but the time in its header, which some compressors write | yes |
 //! | tag, keys, message group, lite topic, priority, user properties, headers in their order | yes |
 //! | born time and host, trace context, queue, time of delivery | no: SDKs and edges may write them anew for each attempt |
+//! | of an event, which has the property `ce_id`: `ce_` properties other than id, source, type and subject | not from [`EVENT_IDENTITY`](ledgermq_common::features::EVENT_IDENTITY) on: senders and forwarders write them anew |
 //!
 //! Part of what is persisted: the same message has the same fingerprint in every release.
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::fields::fields;
+use super::fields::{Field, fields};
 use super::message::{NewMessage, Record, ToRecord as _};
 use super::properties::encode_to_vec;
 use crate::names::BodyEncoding;
@@ -27,12 +28,33 @@ const WRITTEN_ANEW: [u64; 3] = [5, 6, 41];
 
 /// Never 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Fingerprint(u64);
+pub struct Fingerprint {
+    exact: u64,
+    /// The same, unless the message is an event.
+    essential: u64,
+}
+
+/// The name of a user property, without its prefix `ce_`.
+fn event_attribute<'a>(field: &Field<'a>) -> Option<&'a [u8]> {
+    let entry = (field.number == 1).then_some(field.content)?;
+    fields(entry).next().filter(|name| name.number == 1)?.content.strip_prefix(b"ce_")
+}
 
 impl Fingerprint {
     pub(crate) fn of(properties: &[u8], encoding: BodyEncoding, body: &[u8]) -> Self {
+        let mut is_event = false;
+        let all =
+            fields(properties).inspect(|field| is_event |= matches!(event_attribute(field), Some(b"id")));
+        let exact = Self::digest(all, encoding, body);
+        let essential = fields(properties).filter(|field| {
+            matches!(event_attribute(field), None | Some(b"id" | b"source" | b"type" | b"subject"))
+        });
+        Self { exact, essential: if is_event { Self::digest(essential, encoding, body) } else { exact } }
+    }
+
+    fn digest<'a>(fields: impl Iterator<Item = Field<'a>>, encoding: BodyEncoding, body: &[u8]) -> u64 {
         let mut hash = Xxh3::with_seed(SEED);
-        for field in fields(properties).filter(|field| !WRITTEN_ANEW.contains(&field.number)) {
+        for field in fields.filter(|field| !WRITTEN_ANEW.contains(&field.number)) {
             hash.update(&field.number.to_le_bytes());
             hash.update(&(field.content.len() as u64).to_le_bytes());
             hash.update(field.content);
@@ -45,11 +67,15 @@ impl Fingerprint {
             }
             _ => hash.update(body),
         }
-        Self(hash.digest().max(1))
+        hash.digest().max(1)
     }
 
     pub(crate) fn get(self) -> u64 {
-        self.0
+        self.exact
+    }
+
+    pub(crate) fn essential(self) -> u64 {
+        self.essential
     }
 }
 

@@ -79,3 +79,52 @@ fn below_the_level_that_tells_them_apart_the_second_is_a_repeat_and_stays_one() 
     assert_eq!(replica.send(topic, &[paying(0, "10 to A")])[0], StoredAt { repeated: true, ..first });
     assert_eq!(replica.send(topic, &[paying(0, "99 to B")])[0], StoredAt { repeated: true, ..first });
 }
+
+#[test]
+fn an_event_with_another_time_is_a_duplicate_from_its_feature_level_on() {
+    let mut replica = Replica::at_first_level();
+    replica.propose(&Command::RaiseFeatureLevel(RaiseFeatureLevel { level: FeatureLevel::new(3) }));
+    let topic = replica.topic("pay", 1);
+    let is_duplicate = |replica: &mut Replica, kind: &str, time: &str| {
+        let mut event = paying(0, "10 to A");
+        let attributes = [("ce_id", "1"), ("ce_type", kind), ("ce_time", time)];
+        event.properties.user = attributes.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        replica.send(topic, &[event])[0].repeated
+    };
+    assert!(!is_duplicate(&mut replica, "placed", "1") && !is_duplicate(&mut replica, "placed", "2"));
+    raise(&mut replica);
+    assert!(is_duplicate(&mut replica, "placed", "1"), "duplicate across the upgrade");
+    assert!(!is_duplicate(&mut replica, "paid", "1") && is_duplicate(&mut replica, "paid", "2"));
+    assert!(!is_duplicate(&mut replica, "refunded", "2"), "loss of another event");
+}
+
+#[test]
+fn a_reopening_is_recorded_from_its_feature_level_on() {
+    use ledgermq_common::topic_config::{PERM, WRITE_QUEUES};
+    for (mut replica, is_recorded) in [(Replica::at_first_level(), false), (Replica::in_memory(), true)] {
+        replica.propose(&Command::RaiseFeatureLevel(RaiseFeatureLevel { level: FeatureLevel::new(3) }));
+        let topics = ["a", "b", "c"].map(|name| replica.topic(name, 1));
+        let configure = |topic, change| {
+            Command::ConfigureTopic(ConfigureTopic {
+                topic,
+                settings: TopicSettings::normal(1),
+                changes: [change].into(),
+            })
+        };
+        let steps = [
+            [4, 6].map(|perm| configure(topics[0], PERM.to(perm))),
+            [0, 1].map(|queues| configure(topics[1], WRITE_QUEUES.to(queues))),
+            [2, 0].map(|revoked| Command::SetRevokedPerm(SetRevokedPerm { mask: 2, revoked })),
+        ];
+        for (topic, close_and_open) in topics.into_iter().zip(steps) {
+            for (command, expected) in close_and_open.iter().zip([false, is_recorded]) {
+                replica.propose(command);
+                assert_eq!(
+                    replica.state.topic_by_id(topic).unwrap().reopened.get() > 0,
+                    expected,
+                    "{command:?}"
+                );
+            }
+        }
+    }
+}

@@ -475,6 +475,7 @@ pub fn topic(name: &str, message_type: MessageType) -> TopicDescription {
         is_mixed: false,
         config: Default::default(),
         revoked_perm: 0,
+        reopened: Default::default(),
     }
 }
 

@@ -3,10 +3,12 @@
 mod access;
 mod administration;
 mod bad_input;
+mod console;
 mod failover;
 mod keys;
 mod manual;
 mod messages;
+mod retries;
 mod streams;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -70,6 +72,7 @@ struct Http {
 struct Response {
     status: u16,
     head: String,
+    body: String,
     /// Null if the body is not JSON.
     json: Value,
 }
@@ -184,8 +187,12 @@ impl Response {
         let text = String::from_utf8(bytes).expect("a response is UTF-8");
         let (head, body) = text.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;
-        let response =
-            Self { status, head: head.to_owned(), json: serde_json::from_str(body).unwrap_or_default() };
+        let response = Self {
+            status,
+            head: head.to_owned(),
+            body: body.to_owned(),
+            json: serde_json::from_str(body).unwrap_or_default(),
+        };
         response
             .header("content-length")
             .is_none_or(|length| length == body.len().to_string())
