@@ -1,4 +1,4 @@
-//! Programs that were written against release bee1e8e must compile for ever. These checks run at compile time.
+//! Programs that were written against releases bee1e8e and 13f8ec9 must compile for ever. These checks run at compile time.
 //!
 //! If this module does not compile, a released type has gained or lost a field or variant. Do not update the lists:
 //! undo the change and add a new type or call instead.
@@ -6,6 +6,9 @@
 #[rustfmt::skip]
 #[allow(dead_code, reason = "its main function needs a cluster on a fixed port")]
 mod written_against_bee1e8e;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::unwrap_used, reason = "a released program is never edited")]
+mod written_against_13f8ec9;
 
 use ledgermq_client::*;
 
