@@ -228,6 +228,18 @@ const journeys = {
     await receive("billing", ["marked", "plain"]);
   },
 
+  async "a date is read with the offset from UTC that it has"(page) {
+    const options = { timezoneId: "Europe/Berlin", storageState: await page.context().storageState() };
+    const berlin = await newPage(page.context().browser(), brokers, options);
+    for (const [typed, offset] of [["2025-01-15T10:00", "+01:00"], ["2025-07-15T10:00", "+02:00"]]) {
+      await visit(berlin, `${brokers[0]}reset?group=billing&topic=orders`);
+      await berlin.locator("input[name=time]").fill(typed);
+      await button(berlin, "Preview").click();
+      assert.equal(Number(await berlin.locator("input[name=time_ms]").inputValue()), Date.parse(typed + offset));
+    }
+    await berlin.context().close();
+  },
+
   async "send a message, see it in the live tail, and find it"(page) {
     const tail = await page.context().newPage();
     tail.on("pageerror", (error) => violations.push(`script error in the tail: ${error}`));

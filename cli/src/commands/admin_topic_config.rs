@@ -78,7 +78,7 @@ pub async fn configure(admin: &Admin, arguments: ConfigureArgs) -> anyhow::Resul
     let ConfigureArgs { name, read_queues, write_queues, perm, groups } = arguments;
     let given = [(READ_QUEUES, read_queues), (WRITE_QUEUES, write_queues), (PERM, perm)];
     let settings = given.iter().filter_map(|(setting, value)| value.map(|value| setting.to(value))).collect();
-    set(admin, SetArgs { name, settings, retention: None, groups }).await
+    set(admin, SetArgs { name, settings, retention: None, groups }, false).await
 }
 
 /// The part of `topic show`. A broker of an earlier release does not have the call, which must not fail the rest.

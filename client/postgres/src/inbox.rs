@@ -113,7 +113,8 @@ fn metadata_md5(message: &ReceivedMessage) -> Vec<u8> {
     message.lite_topic.iter().for_each(|name| add(4, name));
     let is_event = message.properties.contains_key("ce_id");
     for (name, value) in &message.properties {
-        if !WRITTEN_ANEW.contains(&name.as_str()) && !(is_event && is_incidental_attribute(name)) {
+        let is_ignored = WRITTEN_ANEW.contains(&name.as_str()) || (is_event && is_incidental_attribute(name));
+        if !is_ignored {
             add(5, name);
             add(6, value);
         }

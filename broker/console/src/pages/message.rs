@@ -28,6 +28,10 @@ pub async fn show(page: &Page) -> Result<Reply> {
         why(page, &topic, &id),
         timeline::load(page, &topic, &id),
     );
+    // A query by physical offset would need a permission for all topics.
+    let is_linked =
+        |of: &&QueriedMessage| format!("{}:{}", of.group, of.physical_offset) == page.params.get("at");
+    let exact = exact.or_else(|| found.rows.iter().find(is_linked).cloned());
     let is_substitute = exact.is_none() && !page.params.get("at").is_empty();
     // Without a position, the newest record: retention may have relocated the message.
     let shown = exact.or_else(|| found.rows.pop());
@@ -64,16 +68,15 @@ pub async fn show(page: &Page) -> Result<Reply> {
     })
 }
 
-/// The message at the position in the URL, if it has this topic and id.
+/// The message at the queue position in the URL, if it has this id.
 async fn at_position(page: &Page, topic: &str, id: &str) -> Option<QueriedMessage> {
     let (group, position) = page.params.get("at").split_once(':')?;
-    let group = group.to_owned();
-    let by = match position.split_once(':') {
-        Some((queue, offset)) => {
-            By::Place(wire::Place { group, queue: queue.parse().ok()?, offset: offset.parse().ok()? })
-        }
-        None => By::Record(wire::Record { group, physical_offset: position.parse().ok()? }),
-    };
+    let (queue, offset) = position.split_once(':')?;
+    let by = By::Place(wire::Place {
+        group: group.to_owned(),
+        queue: queue.parse().ok()?,
+        offset: offset.parse().ok()?,
+    });
     let request = wire::QueryMessagesRequest {
         topic: topic.to_owned(),
         by: Some(by),
@@ -81,7 +84,7 @@ async fn at_position(page: &Page, topic: &str, id: &str) -> Option<QueriedMessag
         ..Default::default()
     };
     let found = page.admin.query_messages(request).await.ok()?.messages;
-    found.into_iter().find(|message| message.message_id == id && message.topic == topic)
+    found.into_iter().find(|message| message.message_id == id)
 }
 
 /// Explains the message for the group in the URL, or else for the topic's group with the greatest lag.
