@@ -10,7 +10,7 @@ use crate::delivery::{self, Presenter};
 use crate::message::{readable_topic_name, topic_name};
 use crate::operation::{Call, Charged, Json};
 use crate::schema::{NoParameters, request};
-use crate::send::{SendResult, random_id};
+use crate::send::{SendResult, idempotency_key, random_id};
 use crate::{NewMessage, Problem};
 
 request! {
@@ -56,7 +56,11 @@ pub(crate) async fn latest(
 
 pub(crate) async fn delete(call: Call, parameters: KeyParameters) -> Result<Json<SendResult>, Problem> {
     call.authorize(Intent::Produce(call.path("topic")))?;
-    let new = NewMessage { keys: vec![parameters.key()?], ..NewMessage::default() };
+    let new = NewMessage {
+        message_id: idempotency_key(&call.headers)?,
+        keys: vec![parameters.key()?],
+        ..NewMessage::default()
+    };
     let (topic, sender) = (topic_name(call.path("topic"))?, call.web.sender(&call.context, &call.headers)?);
     let mut tombstone = Message { body: Bytes::new(), ..new.build(topic, random_id(), "-".into(), &sender)? };
     tombstone.properties.is_body_null = true;

@@ -136,7 +136,8 @@ fn messaging() -> Vec<Operation> {
             "delete_key",
             keys::delete,
             "Sends a tombstone: a message with this key and a null body. Compaction then removes the key.",
-        ),
+        )
+        .with(Payload::Parameters, SEND_HEADERS),
         Operation::typed(
             Method::GET,
             "/v1/topics/{topic}/keys/{key}",
@@ -151,7 +152,8 @@ fn messaging() -> Vec<Operation> {
             keys::delete_by_path,
             "Like `delete_key`, with the key in the path. Prefer `delete_key`: a client may resolve the key `..` to the \
              path that deletes the topic.",
-        ),
+        )
+        .with(Payload::Parameters, SEND_HEADERS),
         Operation::typed(
             Method::POST,
             "/v1/transactions/{id}/commit",

@@ -361,7 +361,7 @@ pub(crate) async fn recall(call: Call, request: RecallRequest) -> Result<Json<Re
 }
 
 /// The header's specification puts the key in quotes, and most clients do not.
-fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(key) = header_text(headers, "Idempotency-Key")? else { return Ok(None) };
     let key = key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key);
     check_text(Code::IllegalMessageId, "Idempotency-Key", key, IDEMPOTENCY_KEY_BYTES_MAX)?;

@@ -44,7 +44,11 @@ fn a_compacted_topic_keeps_the_latest_message_of_each_key_across_a_restart() {
         }
     }
     http.request("DELETE", "/v1/topics/prices/keys/item-7", "").ok();
+    let delete_once =
+        || http.with("Idempotency-Key", "1").request("DELETE", "/v1/topics/prices/keys?key=..", "").ok();
+    let first = delete_once();
     http.send("prices", "key=..", "dots");
+    assert_eq!(delete_once(), first, "a duplicate tombstone");
     assert_eq!(http.get("/v1/topics/prices/keys?key=..").ok()["body"], "dots");
     http.request("DELETE", "/v1/topics/prices/keys?key=..", "").ok();
     assert_eq!(http.get("/v1/topics/prices/keys?key=..").status, 404);
