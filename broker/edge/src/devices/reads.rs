@@ -1,12 +1,10 @@
 //! Reading streams and retained messages. A read writes no log entry, and is made in this node's name: the front
 //! authorizes each delivery ([`Link::may_receive`](super::Link::may_receive)).
 
-use std::io::Read as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flate2::read::{GzDecoder, ZlibDecoder};
 use ledgermq_common::GroupName;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{Bindings, DeviceMessage, FILTERS_PER_REQUEST_MAX, Stream};
@@ -159,10 +157,5 @@ pub fn device_message(
 /// `None` if the body is no gzip or zlib stream, or is larger than a body may be. Producers write both formats
 /// under the one name.
 pub fn decompressed(body: &[u8]) -> Option<Bytes> {
-    let read = |decoder: &mut dyn std::io::Read| {
-        let mut payload = Vec::new();
-        decoder.take(MESSAGE_BODY_BYTES_MAX as u64 + 1).read_to_end(&mut payload).ok()?;
-        (payload.len() <= MESSAGE_BODY_BYTES_MAX).then(|| Bytes::from(payload))
-    };
-    read(&mut GzDecoder::new(body)).or_else(|| read(&mut ZlibDecoder::new(body)))
+    ledgermq_common::body::inflate(body, MESSAGE_BODY_BYTES_MAX).ok().map(Bytes::from)
 }

@@ -260,7 +260,7 @@ fn read_gzip(body: Bytes, encoding: BodyEncoding) -> (Bytes, i32) {
         return (zlib, SysFlag::COMPRESSED);
     }
     // What its producer called gzip and is none comes as it is: a consumer would miss the message otherwise.
-    (compression::unzipped(&body, MESSAGE_BODY_BYTES_MAX).unwrap_or(body), 0)
+    (ledgermq_common::body::inflate(&body, MESSAGE_BODY_BYTES_MAX).map_or(body, Bytes::from), 0)
 }
 
 pub fn physical(at: PhysicalOffset) -> i64 {

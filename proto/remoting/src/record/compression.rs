@@ -164,31 +164,6 @@ pub fn zlib_of_gzip(gzip: &[u8]) -> Option<Bytes> {
     Some(zlib.freeze())
 }
 
-/// What a gzip holds; refused if it is damaged or longer than `content_bytes_max`.
-pub fn unzipped(gzip: &[u8], content_bytes_max: usize) -> Result<Bytes, FieldError> {
-    let stream = gzip_stream(gzip).ok_or_else(|| damaged("begins with no gzip header"))?;
-    let mut content = BytesMut::new();
-    inflate(Decompress::new(false), stream, content_bytes_max, |part| content.extend_from_slice(part))?;
-    Ok(content.freeze())
-}
-
-/// Behind the header and the fields that it names.
-fn gzip_stream(gzip: &[u8]) -> Option<&[u8]> {
-    let (&[0x1f, 0x8b, 8, flags, _, _, _, _, _, _], mut rest) = gzip.split_first_chunk::<10>()? else {
-        return None;
-    };
-    if flags & 4 != 0 {
-        let (length, extra) = rest.split_first_chunk::<2>()?;
-        rest = extra.get(usize::from(u16::from_le_bytes(*length))..)?;
-    }
-    // A file name and a comment, each with an end of its own.
-    for _ in 0..(flags & 8) / 8 + (flags & 16) / 16 {
-        let end = rest.iter().position(|byte| *byte == 0)?;
-        rest = rest.get(end + 1..)?;
-    }
-    if flags & 2 != 0 { rest.get(2..) } else { Some(rest) }
-}
-
 /// Gives the content part by part; returns how many bytes of the input it took.
 fn inflate(
     mut stream: Decompress,
@@ -232,15 +207,18 @@ mod tests {
         encoder.finish().unwrap().into()
     }
 
+    fn unzipped(gzip: &[u8]) -> Vec<u8> {
+        let mut content = Vec::new();
+        GzDecoder::new(gzip).read_to_end(&mut content).unwrap();
+        content
+    }
+
     #[test]
     fn a_body_changes_its_envelope_and_nothing_else() {
         for content in [&b""[..], b"paid", &b"0123456789".repeat(20_000)] {
             let sent = zlib(content);
             let gzip = gzip_of_zlib(&sent, content.len()).unwrap();
-            let mut read = Vec::new();
-            GzDecoder::new(&gzip[..]).read_to_end(&mut read).unwrap();
-            assert_eq!(read, content);
-            assert_eq!(unzipped(&gzip, content.len()).unwrap(), content);
+            assert_eq!(unzipped(&gzip), content);
             assert_eq!(zlib_of_gzip(&gzip).unwrap(), sent);
         }
     }
@@ -257,7 +235,7 @@ mod tests {
         {
             let body = Bytes::from(body);
             let gzip = to_gzip(&body, kind, content.len()).unwrap();
-            assert_eq!(unzipped(&gzip, content.len()).unwrap(), content, "{kind:?}");
+            assert_eq!(unzipped(&gzip), content, "{kind:?}");
             assert!(matches!(to_gzip(&body, kind, content.len() - 1), Err(FieldError::TooMuch { .. })));
             for length in 0..body.len() {
                 assert!(
@@ -270,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gzip_of_others_is_read_whatever_its_header_names() {
+    fn a_gzip_of_others_is_not_taken_for_a_converted_zlib() {
         let mut encoder = flate2::GzBuilder::new()
             .filename("a")
             .comment("b")
@@ -282,7 +260,6 @@ mod tests {
         plain.write_all(b"paid").unwrap();
         for gzip in [named, plain.finish().unwrap()] {
             assert_eq!(zlib_of_gzip(&gzip), None);
-            assert_eq!(unzipped(&gzip, 4).unwrap(), &b"paid"[..]);
         }
     }
 
@@ -293,7 +270,6 @@ mod tests {
         assert!(error.contains("the limit is 1000"), "{error}");
         for bytes in [&long[..long.len() - 1], &long[..1], b"", b"paid", &[0x78, 0x9c, 0xff]] {
             assert!(gzip_of_zlib(&Bytes::copy_from_slice(bytes), 1 << 20).is_err(), "{bytes:?}");
-            assert!(unzipped(bytes, 1 << 20).is_err());
         }
     }
 }
