@@ -235,6 +235,7 @@ records! {
     TopicReopened GroupReopened
     Seal PendingSeal
     SessionRetention
+    History HistoryEnds FollowedEpoch
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

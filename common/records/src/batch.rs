@@ -129,13 +129,13 @@ impl Batch {
     }
 
     /// Returns the bytes that replace the first [`PREFIX_BYTES`] when the batch is fetched.
-    pub fn prefix(&self, base_offset: u64) -> [u8; PREFIX_BYTES] {
-        self.header.prefix(base_offset.cast_signed())
+    pub fn prefix(&self, base_offset: u64, leader_epoch: i32) -> [u8; PREFIX_BYTES] {
+        self.header.prefix(base_offset.cast_signed(), leader_epoch)
     }
 
-    /// Writes the batch as it is fetched.
+    /// Writes the batch as it is fetched, without a leader epoch.
     pub fn put_at(&self, base_offset: u64, out: &mut impl BufMut) {
-        out.put_slice(&self.prefix(base_offset));
+        out.put_slice(&self.prefix(base_offset, -1));
         out.put_slice(&self.bytes[PREFIX_BYTES..]);
     }
 

@@ -107,7 +107,7 @@ impl BatchHeader {
         assert_eq!(batch.len(), self.bytes, "batch length");
         let bit = |is_set: bool, bit: u16| if is_set { bit } else { 0 };
         let mut out = &mut batch[..HEADER_BYTES];
-        out.put_slice(&self.prefix(self.base_offset));
+        out.put_slice(&self.prefix(self.base_offset, -1));
         out.put_i8(MAGIC);
         out.put_u32(0);
         out.put_u16(
@@ -127,13 +127,12 @@ impl BatchHeader {
         batch[CRC_AT..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());
     }
 
-    /// The leader epoch is -1, so that consumers have no position to validate: applied entries are never truncated.
-    pub(crate) fn prefix(&self, base_offset: i64) -> [u8; PREFIX_BYTES] {
+    pub(crate) fn prefix(&self, base_offset: i64, leader_epoch: i32) -> [u8; PREFIX_BYTES] {
         let mut prefix = [0; PREFIX_BYTES];
         let mut out = &mut prefix[..];
         out.put_i64(base_offset);
         out.put_u32((self.bytes - LENGTH_END) as u32);
-        out.put_i32(-1);
+        out.put_i32(leader_epoch);
         prefix
     }
 }

@@ -120,6 +120,9 @@ pub const PARTITION_CATALOG: FeatureLevel = FeatureLevel::new(3);
 /// (`broker/state/src/applied/producers`).
 pub const PRODUCERS: FeatureLevel = FeatureLevel::new(3);
 
+/// A recovery or restore records where each queue ended (`broker/state/src/applied/histories.rs`).
+pub const HISTORIES: FeatureLevel = FeatureLevel::new(4);
+
 /// Quota rules (`broker/state/src/applied/quotas.rs`).
 pub const QUOTAS: FeatureLevel = FeatureLevel::new(3);
 

@@ -1,5 +1,7 @@
 //! One type per kind of number, so that the compiler keeps a log index out of a queue offset.
 
+pub mod leader_epoch;
+
 use serde::{Deserialize, Serialize};
 
 macro_rules! number {
@@ -60,7 +62,8 @@ number! {
 }
 number! {
     /// Which reset of a consumer group in a queue was the last: the log index of its entry, 0 before the
-    /// first. What is committed by a client that knows of another one does not count.
+    /// first. What is committed by a client that knows of another one does not count. A recovery or restore counts as a
+    /// reset, and adds a base to the later indexes.
     ResetMark(u64)
 }
 

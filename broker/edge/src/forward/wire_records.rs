@@ -128,18 +128,19 @@ fn read_batch(batch: request::NewBatch) -> Result<NewBatch, Refused> {
 fn write_seek(seek: &Seek) -> request::SeekQueue {
     let (target, timestamp) = match seek.target {
         SeekTarget::Start => (Target::Start, 0),
-        SeekTarget::End => (Target::End, 0),
+        SeekTarget::End | SeekTarget::HistoryEnd(_) => (Target::End, 0),
         SeekTarget::Timestamp(timestamp) => (Target::Timestamp, timestamp),
         SeekTarget::MaxTimestamp => (Target::MaxTimestamp, 0),
     };
     let (topic, queue) = (seek.topic.as_str().to_owned(), seek.queue.get());
-    request::SeekQueue { topic, queue, target: target.into(), timestamp }
+    let leader_epoch = if let SeekTarget::HistoryEnd(epoch) = seek.target { Some(epoch) } else { None };
+    request::SeekQueue { topic, queue, target: target.into(), timestamp, leader_epoch }
 }
 
 fn read_seek(seek: &request::SeekQueue) -> Result<Seek, Refused> {
     let target = match seek.target() {
         Target::Start => SeekTarget::Start,
-        Target::End => SeekTarget::End,
+        Target::End => seek.leader_epoch.map_or(SeekTarget::End, SeekTarget::HistoryEnd),
         Target::Timestamp => SeekTarget::Timestamp(seek.timestamp),
         Target::MaxTimestamp => SeekTarget::MaxTimestamp,
         Target::Unspecified => {
@@ -282,10 +283,15 @@ fn read_fetched(fetched: reply::FetchedQueue) -> Result<FetchedQueue, Refused> {
 }
 
 fn write_bounds(bounds: Bounds) -> reply::Bounds {
-    reply::Bounds { start: bounds.start.get(), stable_end: bounds.stable_end.get(), end: bounds.end.get() }
+    reply::Bounds {
+        start: bounds.start.get(),
+        stable_end: bounds.stable_end.get(),
+        end: bounds.end.get(),
+        history: bounds.history,
+    }
 }
 
 fn read_bounds(bounds: Option<reply::Bounds>) -> Bounds {
-    let reply::Bounds { start, stable_end, end } = bounds.unwrap_or_default();
-    Bounds { start: QueueOffset(start), stable_end: QueueOffset(stable_end), end: QueueOffset(end) }
+    let reply::Bounds { start, stable_end, end, history } = bounds.unwrap_or_default();
+    Bounds { start: QueueOffset(start), stable_end: QueueOffset(stable_end), end: QueueOffset(end), history }
 }

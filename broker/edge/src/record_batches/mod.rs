@@ -143,6 +143,8 @@ pub struct Bounds {
     /// The first offset of the oldest open transaction, or else `end`.
     pub stable_end: QueueOffset,
     pub end: QueueOffset,
+    /// The history to which these offsets belong; `None` at a feature level that does not record histories.
+    pub history: Option<u32>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -174,6 +176,8 @@ pub enum SeekTarget {
     /// The first record with this timestamp or a later one.
     Timestamp(i64),
     MaxTimestamp,
+    /// Where a recovery or restore ended the history with this leader epoch; see [`Position::history_end`].
+    HistoryEnd(u32),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -182,6 +186,14 @@ pub struct Position {
     /// `None` if the queue has no such record.
     pub offset: Option<QueueOffset>,
     pub timestamp: Option<i64>,
+}
+
+impl Position {
+    /// The result of [`SeekTarget::HistoryEnd`]; `None` if that history is the present one.
+    pub fn history_end(&self) -> Option<QueueOffset> {
+        // An older release responds with the end of the queue.
+        self.bounds.history.and(self.offset)
+    }
 }
 
 impl From<Refused> for BatchRejection {

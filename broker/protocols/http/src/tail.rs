@@ -8,10 +8,11 @@
 //! |---|---|
 //! | a broker group has no leader | its queues wait, and the others go on |
 //! | the topic gets more queues | they are read from their beginning |
+//! | a broker group was recovered or restored | a position beyond the lost end moves back; ids then name the history, as in `group-1@1000000007/0:12` |
 //! | retention has deleted unread messages | an event named `gap` |
 //! | the topic is deleted, or the permission is withdrawn | the stream ends with a problem |
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -23,13 +24,14 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::RECEIVE_BATCH_MESSAGES_MAX;
 use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::names::excerpt;
-use ledgermq_common::{GroupName, QueueId, TopicName, times};
+use ledgermq_common::{GroupName, QueueId, Term, TopicName, features, times};
 use ledgermq_edge::arrival::Arrival;
 use ledgermq_edge::codes::{CallFailed, topic_not_found};
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::{Code, Delivered, Filter, GroupRequest, GroupResponse, OffsetQuery, Refused};
 use ledgermq_edge::offsets::QueueOf;
 use ledgermq_edge::quotas::{Consumer, Grant};
+use ledgermq_edge::record_batches::{Seek, SeekTarget};
 use ledgermq_edge::response_budget::bytes_of;
 use ledgermq_edge::topics::HostedTopic;
 use ledgermq_edge::users::Intent;
@@ -92,9 +94,9 @@ impl Tails {
     }
 }
 
-/// The next offset of each queue.
+/// The next offset of each queue, and the history of each broker group in which they were reached.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Positions(BTreeMap<Queue, u64>);
+pub(crate) struct Positions(BTreeMap<Queue, u64>, BTreeMap<GroupName, u32>);
 
 impl Positions {
     /// An empty id would reset the client's position.
@@ -103,9 +105,11 @@ impl Positions {
     pub fn encode(&self) -> String {
         let (mut id, mut previous) = (String::new(), None);
         for ((group, queue), offset) in &self.0 {
+            let history = self.1.get(group).filter(|history| **history > 0);
+            let history = history.map(|history| format!("@{history}")).unwrap_or_default();
             let _ = match previous.replace(group) {
-                None => write!(id, "{group}/{queue}:{offset}"),
-                Some(previous) if previous != group => write!(id, ";{group}/{queue}:{offset}"),
+                None => write!(id, "{group}{history}/{queue}:{offset}"),
+                Some(previous) if previous != group => write!(id, ";{group}{history}/{queue}:{offset}"),
                 Some(_) => write!(id, ",{queue}:{offset}"),
             };
         }
@@ -113,16 +117,18 @@ impl Positions {
     }
 
     pub fn parse(id: &str) -> Option<Self> {
-        let mut positions = BTreeMap::new();
+        let (mut positions, mut histories) = (BTreeMap::new(), BTreeMap::new());
         for of_group in id.split(';').filter(|_| id != Self::NONE) {
             let (group, queues) = of_group.split_once('/')?;
+            let (group, history) = group.split_once('@').unwrap_or((group, "0"));
             let group = GroupName::parse(group).ok()?;
+            histories.insert(group.clone(), history.parse().ok()?);
             for position in queues.split(',') {
                 let (queue, offset) = position.split_once(':')?;
                 positions.insert((group.clone(), queue.parse().ok()?), offset.parse().ok()?);
             }
         }
-        (positions.len() <= QUEUES_MAX).then_some(Self(positions))
+        (positions.len() <= QUEUES_MAX).then_some(Self(positions, histories))
     }
 }
 
@@ -132,6 +138,8 @@ struct Tail {
     queue: Option<u32>,
     broker_group: Option<String>,
     positions: Positions,
+    /// The term of each broker group in which its history was last compared.
+    compared: BTreeMap<GroupName, Term>,
 }
 
 pub(crate) fn is_lite(hosted: &[HostedTopic]) -> bool {
@@ -148,7 +156,14 @@ pub(crate) async fn tail(call: Call, parameters: TailParameters) -> Result<Event
             format!("topic \"{topic}\" has the type LITE; read it with receive or stream, and lite_topics");
         return Err(Problem::of(Code::IllegalLiteTopic, detail));
     }
-    let mut tail = Tail { topic, filter, queue, broker_group, positions: Positions::default() };
+    let mut tail = Tail {
+        topic,
+        filter,
+        queue,
+        broker_group,
+        positions: Positions::default(),
+        compared: BTreeMap::new(),
+    };
     let ranges = poll(edge, &call.context, &tail.topic).await?;
     if let Some(problem) = tail.failures(&ranges).next() {
         return Err(problem.clone());
@@ -164,8 +179,10 @@ pub(crate) async fn tail(call: Call, parameters: TailParameters) -> Result<Event
         let illegal = || format!("Last-Event-ID is \"{}\", which is not the id of an event", excerpt(id));
         tail.positions = Positions::parse(id).ok_or_else(|| Problem::of(Code::IllegalOffset, illegal()))?;
         tail.positions.0.retain(|known, _| queues.iter().any(|(queue, _)| queue == known));
+        tail.follow_histories(&call, &queues).await?;
         queues.iter().try_for_each(|(queue, range)| tail.position(queue, range).map(drop))?;
     } else {
+        tail.follow_histories(&call, &queues).await?;
         for (queue, range) in queues {
             let offset = match from.as_deref().unwrap_or("end") {
                 "end" => range.end,
@@ -266,6 +283,39 @@ impl Tail {
         Ok(queues)
     }
 
+    /// Moves the positions back that lie in a part of their queue which a recovery or restore has taken back.
+    async fn follow_histories(&mut self, call: &Call, queues: &[(Queue, Range<u64>)]) -> Result<(), Problem> {
+        let edge = call.web.edge();
+        for group in BTreeSet::from_iter(queues.iter().map(|((group, _), _)| group)) {
+            let term = edge.leaders().get(group).term;
+            if self.compared.get(group) == Some(&term) {
+                continue;
+            }
+            let context = CallContext::internal(POLL_TIMEOUT);
+            if edge.all_know(&context, group, features::HISTORIES).await? {
+                let target = SeekTarget::HistoryEnd(self.positions.1.get(group).copied().unwrap_or(0));
+                let own =
+                    Vec::from_iter(queues.iter().map(|(queue, _)| queue).filter(|queue| queue.0 == *group));
+                let seeks = Vec::from_iter(own.iter().map(|queue| Seek {
+                    topic: self.topic.clone(),
+                    queue: QueueId(queue.1),
+                    target,
+                }));
+                for (queue, found) in own.into_iter().zip(edge.seek(&context, group, seeks, false).await?) {
+                    let found = found?;
+                    if let (Some(position), Some(end)) =
+                        (self.positions.0.get_mut(queue), found.history_end())
+                    {
+                        *position = end.get().min(*position);
+                    }
+                    self.positions.1.insert(group.clone(), found.bounds.history.unwrap_or(0));
+                }
+            }
+            self.compared.insert(group.clone(), term);
+        }
+        Ok(())
+    }
+
     fn position(&self, queue: &Queue, range: &Range<u64>) -> Result<u64, Problem> {
         let position = self.positions.0.get(queue).copied().unwrap_or(0);
         if position > range.end {
@@ -295,6 +345,10 @@ impl Tail {
             }
             // One batch of each queue in turn, until all have reached the polled ends.
             let mut behind = self.queues(&ranges)?;
+            match self.follow_histories(&call, &behind).await {
+                Err(problem) if problem.is_retryable() => continue,
+                followed => followed?,
+            }
             loop {
                 call.context = call.client.renewed_context(&call.web).await?;
                 if !call.web.edge().guard().lets_everybody_in() {

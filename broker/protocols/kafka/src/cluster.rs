@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ledgermq_common::ids::leader_epoch;
 use ledgermq_common::{GroupName, NodeId};
 use ledgermq_edge::directory::{Listing, Survey};
 use ledgermq_edge::users::home_of;
@@ -94,7 +95,7 @@ impl Cluster {
         let mut routes = BTreeMap::new();
         for (name, group) in &survey.cluster.groups {
             let leader = leader_of(name).map(|(term, leader)| {
-                (leader.map_or(substitute, |(broker, _)| broker).id, leader_epoch(term.get()))
+                (leader.map_or(substitute, |(broker, _)| broker).id, leader_epoch::of(*term).cast_signed())
             });
             let members = || group.members.iter().map(|member| member.node);
             let is_silent =
@@ -138,21 +139,4 @@ impl Broker {
 
 fn broker_id(node: NodeId) -> Option<i32> {
     node.get().try_into().ok()
-}
-
-/// A restore or recovery raises the term to a multiple of 10⁹ plus less than 10⁶, which Kafka's 31 bits cannot hold.
-fn leader_epoch(term: u64) -> i32 {
-    let (rebuilds, within) = (term / 1_000_000_000 % 200, term % 1_000_000_000);
-    (rebuilds * 10_000_000 + within).try_into().unwrap_or(i32::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_leader_epoch_rises_with_each_election_after_restores_and_recoveries() {
-        let terms = [7, 8, 3_000_999_999, 100_000_999_999, 100_001_000_000, 101_000_000_000, 101_000_000_001];
-        assert!(terms.map(leader_epoch).is_sorted_by(|one, next| one < next));
-    }
 }

@@ -4,6 +4,7 @@
 //! them without waiting, so that a busy group cannot starve the others. If that yields too little, it polls all of them
 //! until the first returns.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,8 +22,8 @@ use ledgermq_kafka::{
 use ledgermq_records::{Codec, PREFIX_BYTES};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::Call;
 use crate::partitions::{GroupReads, Reads, Redirected, Topic, record};
+use crate::{Call, histories};
 
 /// The batches of one response, apart from a first one that is larger.
 const RESPONSE_BYTES_MAX: u32 = 16 * 1024 * 1024;
@@ -65,8 +66,10 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         }
     }
     let bytes_max = at_least_zero(request.max_bytes).min(RESPONSE_BYTES_MAX);
+    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let poll = Poll {
         call,
+        known_epochs: partitions.map(|wanted| wanted.current_leader_epoch).collect(),
         context: call.context_within(wait + HOLD),
         bytes_max: bytes_max / reads.groups.len().max(1) as u32,
         read_committed: request.isolation_level == 1,
@@ -109,6 +112,8 @@ fn hide_final_gaps(results: &mut Results) -> bool {
 struct Poll<'a> {
     call: &'a Call,
     context: CallContext,
+    /// The leader epoch that the client knows of each partition of the request.
+    known_epochs: Vec<i32>,
     /// For each broker group.
     bytes_max: u32,
     read_committed: bool,
@@ -116,12 +121,32 @@ struct Poll<'a> {
 
 impl Poll<'_> {
     async fn run(&self, reads: Reads<FetchQueue, FetchedQueue>, bytes_min: u32, until: Instant) -> Results {
-        let Reads { groups, mut results } = reads;
+        let mut results = self.read(&reads.groups, reads.results, bytes_min, until).await;
+        for (group, reads) in &reads.groups {
+            for &position in &reads.positions {
+                if let Ok(found) = &results[position]
+                    && let Err(code) =
+                        histories::check_fetch(self.call, group, self.known_epochs[position], found.bounds)
+                {
+                    results[position] = Err(code);
+                }
+            }
+        }
+        results
+    }
+
+    async fn read(
+        &self,
+        groups: &BTreeMap<GroupName, GroupReads<FetchQueue>>,
+        mut results: Results,
+        bytes_min: u32,
+        until: Instant,
+    ) -> Results {
         // As in Kafka, an error is reported without waiting.
         let has_errors = results.len() > groups.values().map(|group| group.positions.len()).sum();
         let first_until = if groups.len() == 1 && !has_errors { until } else { Instant::now() };
         let mut polls = FuturesUnordered::new();
-        for (group, reads) in &groups {
+        for (group, reads) in groups {
             polls.push(self.of_group(group, reads, bytes_min, first_until));
         }
         let mut give_up_at = self.context.deadline;
@@ -137,7 +162,7 @@ impl Poll<'_> {
         if groups.len() == 1 || missing == 0 || Instant::now() >= until || results.iter().any(is_final) {
             return results;
         }
-        for (group, reads) in &groups {
+        for (group, reads) in groups {
             let found = bytes_of(reads.positions.iter().map(|position| &results[*position]));
             polls.push(self.of_group(group, reads, found + missing, until));
         }
@@ -155,7 +180,7 @@ impl Poll<'_> {
         bytes_min: u32,
         poll_until: Instant,
     ) -> (&'r [usize], Result<Vec<Result<FetchedQueue, Refused>>, Refused>) {
-        let Self { call, ref context, bytes_max, read_committed } = *self;
+        let Self { call, ref context, bytes_max, read_committed, .. } = *self;
         let fetch = Fetch { queues: reads.reads.clone(), bytes_min, bytes_max, read_committed, poll_until };
         let response = call.edge().fetch(context, group, fetch, &call.connection.budget).await;
         let found = response.map(|(found, charge)| {
@@ -189,7 +214,7 @@ fn data_of(call: &Call, fetched: &FetchedQueue, room: &mut Room) -> Result<Fetch
             break;
         }
         *room = Room { left: room.left.saturating_sub(bytes.len()), is_first: false };
-        let prefix = found.batch.prefix(found.base_offset.get());
+        let prefix = found.batch.prefix(found.base_offset.get(), histories::epoch_of(fetched.bounds));
         pieces.extend([Bytes::copy_from_slice(&prefix), bytes.slice(PREFIX_BYTES..)]);
     }
     Ok(FetchPartitionData {

@@ -16,6 +16,7 @@
 //! | `partitions` | from a topic and a partition to a queue of a broker group |
 //! | `redirect` | moving a client from a node that forwards to the leader |
 //! | `produce`, `fetch`, `list_offsets` | writing and reading partitions |
+//! | `histories` | positions from before a recovery or restore |
 //! | `groups`, `admin` | consumer groups and their offsets; the administration of topics |
 //! | `transactions` | producer ids and transactions |
 //! | `limits`, `counters` | every bound of this crate, and its metrics |
@@ -28,6 +29,7 @@ mod counters;
 mod dispatch;
 mod fetch;
 mod groups;
+mod histories;
 mod limits;
 mod list_offsets;
 mod metadata;

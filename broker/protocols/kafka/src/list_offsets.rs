@@ -12,8 +12,8 @@ use ledgermq_kafka::{
     OffsetForLeaderTopicResult,
 };
 
-use crate::Call;
 use crate::partitions::{Reads, Topic, record};
+use crate::{Call, histories};
 
 pub(crate) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let (mut reads, mut seen) = (Reads::new(), BTreeSet::new());
@@ -44,7 +44,10 @@ pub(crate) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
                 error_code,
                 timestamp: timestamp.unwrap_or(-1),
                 offset: or_unknown(offset),
-                leader_epoch: -1,
+                leader_epoch: result
+                    .ok()
+                    .filter(|_| offset.is_some())
+                    .map_or(-1, |found| histories::epoch_of(found.bounds)),
             }
         });
         ListOffsetsTopicResponse { partitions: partitions.collect(), name: topic.name }
@@ -52,8 +55,7 @@ pub(crate) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
     ListOffsetsResponse { throttle_time_ms: 0, topics: topics.collect() }
 }
 
-/// Offsets are assigned to committed entries, which are never truncated. So every epoch extends to the end of the
-/// partition, and no consumer has a position to give up.
+/// Only a recovery or restore truncates a partition, so every epoch of the present history extends to its end.
 pub(crate) async fn offset_for_leader_epoch(
     call: &Call,
     request: OffsetForLeaderEpochRequest,
@@ -62,7 +64,8 @@ pub(crate) async fn offset_for_leader_epoch(
     for wanted in &request.topics {
         let topic = Topic::look_up(call, &wanted.topic, Intent::Seek(&wanted.topic)).await;
         for partition in &wanted.partitions {
-            reads.push(seek_in(&topic, partition.partition, SeekTarget::End));
+            let target = partition.leader_epoch.try_into().map_or(SeekTarget::End, SeekTarget::HistoryEnd);
+            reads.push(seek_in(&topic, partition.partition, target));
         }
     }
     let mut results = seek(call, reads, false).await.into_iter();
@@ -73,7 +76,7 @@ pub(crate) async fn offset_for_leader_epoch(
                 Ok(_) if wanted.leader_epoch < 0 => unknown,
                 Ok(found) => EpochEndOffset {
                     leader_epoch: wanted.leader_epoch,
-                    end_offset: or_unknown(found.offset),
+                    end_offset: found.history_end().unwrap_or(found.bounds.end).get().cast_signed(),
                     ..unknown
                 },
                 Err(error_code) => EpochEndOffset { error_code, ..unknown },

@@ -162,6 +162,9 @@ pub async fn pull(
     };
     if pulled.was_reset {
         commits::observe(front, connection, &context, &key, true).await?;
+        if pulled.next_offset < from {
+            position(connection, &key, |at| at.move_to(pulled.next_offset, Instant::now()));
+        }
         let (code, next) =
             commits::reset_notice(connection, &key, kind).unwrap_or((response::PULL_NOT_FOUND, from));
         return Ok(request.answer(code).with_header(&pull_answer(next, &pulled.queue)));

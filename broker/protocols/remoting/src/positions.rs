@@ -101,9 +101,15 @@ impl Position {
             None => stored.is_reset_pending && may_have_missed,
         };
         self.follow(stored);
-        let (dropped, target) = (self.last_commit, stored.offset.filter(|_| is_missed));
-        self.fence =
-            target.map(|target| Fence { target, pulled_to: target, is_notified: false, since: now, dropped });
+        if let Some(target) = stored.offset.filter(|_| is_missed) {
+            self.move_to(target, now);
+        }
+    }
+
+    /// Starts a fence: after a reset, or because the consumer's offset is from before a recovery.
+    pub(crate) fn move_to(&mut self, target: QueueOffset, now: Instant) {
+        let dropped = self.last_commit;
+        self.fence = Some(Fence { target, pulled_to: target, is_notified: false, since: now, dropped });
     }
 
     pub(crate) fn begin_pull(&mut self, from: QueueOffset) {

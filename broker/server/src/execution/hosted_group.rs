@@ -40,6 +40,7 @@ use super::record_batches::opened::OpenedBatches;
 use super::records::Records;
 use super::retention::{LastLook, RetentionSettings};
 use super::shared_entries::SharedEntries;
+use super::stale_offsets::Served;
 use super::subscriptions::{self, Subscriptions};
 use super::waiters::Waiters;
 use crate::metrics::Metrics;
@@ -109,6 +110,7 @@ pub struct HostedGroup {
     pub(super) order_keys: OrderKeys,
     pub(super) opened_batches: OpenedBatches,
     pub(super) pull_offsets: PullOffsets,
+    pub(super) served: Served,
     pub(super) history: Arc<History>,
     pub(super) told: Told,
     pub(super) devices: Devices,
@@ -220,6 +222,7 @@ impl HostedGroup {
             order_keys: OrderKeys::default(),
             opened_batches: OpenedBatches::default(),
             pull_offsets: PullOffsets::default(),
+            served: Served::default(),
             history: Arc::default(),
             told: Told::default(),
             devices: Devices::default(),

@@ -7,6 +7,7 @@
 //! | Condition | Code |
 //! |---|---|
 //! | offset below the first or above the next of the queue | ILLEGAL_OFFSET |
+//! | an offset that may be [from before a recovery](super::stale_offsets) | a pull gets a lower next offset; a commit ILLEGAL_OFFSET |
 //! | queue the topic does not have | BAD_REQUEST |
 //! | a commit without a version below what is in force, one with an old version, or one of a client that does not know of the last reset | ILLEGAL_OFFSET, and which it is |
 //! | a topic that is forbidden to the consumer group | FORBIDDEN |
@@ -39,6 +40,7 @@ use super::delivery::{Delivery, delivered};
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use super::long_poll::{self, LongPoll};
 use super::records::{message_bytes, read_record};
+use super::stale_offsets::Check;
 use super::wanted::Wanted;
 use super::{group_admin, group_options, new_groups, transaction};
 
@@ -72,6 +74,13 @@ pub async fn pull(
         let last_reset = || hosted.state.offset_since_reset(consumer_group.id, topic.id, request.queue).1;
         request.known_reset.is_some_and(|known| last_reset() > known)
     };
+    let check = Check::of(hosted, (consumer_group.id, topic.id, request.queue));
+    if let Some(check) = check.as_ref().filter(|check| !check.allows_pull(&context.client_id, next)) {
+        // Without messages, so that the retry after a lost response is sent back too.
+        let queue = QueueOffset(range.start)..QueueOffset(range.end);
+        let pulled = Pulled { messages: Vec::new(), next_offset: check.restart, queue, was_reset: true };
+        return Ok(GroupResponse::Pulled(pulled));
+    }
     if !(range.start..=range.end).contains(&next.get()) && !was_reset() {
         // This replica may be behind the one that told the offset.
         barrier(hosted).await?;
@@ -131,6 +140,9 @@ pub async fn pull(
     poll.wakeup.pass_on();
     if let Some(known) = request.known_reset.filter(|_| !is_reset) {
         hosted.pull_offsets.record((consumer_group.id, topic.id, request.queue), known, next);
+    }
+    if let Some(check) = check {
+        check.note_pull(&context.client_id, next);
     }
     let body_bytes = messages.iter().map(|delivered| delivered.message.body.len()).sum();
     hosted.history.count_delivered(topic.id, consumer_group.id, messages.len(), body_bytes);
@@ -233,6 +245,7 @@ pub async fn offset(hosted: &HostedGroup, request: &OffsetRequest) -> Result<Gro
             let known = hosted.state.consumer_group(consumer_group.as_str());
             let OffsetState { offset, last_reset, version, is_reset_pending } =
                 known.map(|group| hosted.state.offset_state(group.id, topic.id, queue)).unwrap_or_default();
+            let last_reset = last_reset.max(hosted.state.first_reset_mark());
             let is_backlog_cold = offset.is_none() && new_groups::is_cold(hosted, topic.id, queue);
             let committed =
                 CommittedOffset { offset, last_reset, version, is_reset_pending, is_backlog_cold };
@@ -259,7 +272,10 @@ pub async fn offset(hosted: &HostedGroup, request: &OffsetRequest) -> Result<Gro
 async fn before_first_send(hosted: &HostedGroup, request: &OffsetRequest) -> Result<GroupResponse, Ended> {
     barrier(hosted).await?;
     Ok(match &request.query {
-        OffsetQuery::Committed(_) => GroupResponse::Committed(CommittedOffset::default()),
+        OffsetQuery::Committed(_) => GroupResponse::Committed(CommittedOffset {
+            last_reset: hosted.state.first_reset_mark(),
+            ..CommittedOffset::default()
+        }),
         OffsetQuery::Update(update) if update.offset != QueueOffset(0) => {
             return Err(topic_not_found(request.topic.as_str()).into());
         }
@@ -279,6 +295,12 @@ async fn commit(
     let version = version.filter(|_| hosted.state.feature_level() >= features::OFFSET_VERSIONS);
     let consumer_group = hosted.consumer_group_or_create(&update.consumer_group).await?;
     let command = CommitOffset { consumer_group: consumer_group.id, topic: topic.id, queue, offset, known };
+    // Apply rejects the commit of a client that names an earlier history, and tells it the present one.
+    if let Some(check) = Check::of(hosted, (consumer_group.id, topic.id, queue))
+        && known.is_none_or(|known| known >= hosted.state.first_reset_mark())
+    {
+        check.check_commit(offset)?;
+    }
     // Some clients commit every queue every 5 s, changed or not, and their lock requests wait for the commit.
     if version.is_none() && hosted.state.is_committed(&command) {
         barrier(hosted).await?;

@@ -55,7 +55,8 @@ pub(super) fn read_record(hosted: &HostedGroup, entry: IndexEntry) -> Result<Opt
 fn read_stored(hosted: &HostedGroup, entry: IndexEntry) -> Result<Option<StoredMessage>, Refused> {
     if let Some(InBatch { position, offset, .. }) = entry.in_batch {
         let Some(batch) = open_batch(hosted, entry.physical, entry.record_bytes)? else { return Ok(None) };
-        let stored = batch.message(position, hosted.id, offset, entry.stored_at);
+        let group = hosted.state.group_of_place(hosted.id, batch.topic, batch.queue, offset);
+        let stored = batch.message(position, group, offset, entry.stored_at);
         return stored
             .map(Some)
             .ok_or_else(|| unreadable(hosted, entry.address(), &"its batch has too few messages"));

@@ -16,6 +16,7 @@ use super::messages::{Found, Status};
 pub(super) fn sent<'a>(
     command: &'a AppendBatches,
     answer: Option<&'a Answer>,
+    state: &'a BrokerState,
     (group, payload_at, now): (GroupId, PhysicalOffset, UnixMillis),
 ) -> impl Iterator<Item = Result<Found, String>> + 'a {
     command.positioned().enumerate().flat_map(move |(index, (_, record, record_at))| {
@@ -29,7 +30,7 @@ pub(super) fn sent<'a>(
         let status = if record.batch.header().is_transactional { Status::HalfOpen } else { Status::Stored };
         let id = Some(PhysicalOffset(payload_at.get() + record_at));
         let places = (0..record.count()).map(move |at| (at, first.map(|first| first + u64::from(at)), now));
-        messages(record, group, places).map(move |found| Ok(Found { id, status, is_stored, ..found? }))
+        messages(record, state, group, places).map(move |found| Ok(Found { id, status, is_stored, ..found? }))
     })
 }
 
@@ -53,7 +54,7 @@ pub(super) fn relocated<'a>(
                         .map(move |at| (of.position + at, Some(of.first + u64::from(at)), of.stored_at))
                 });
                 let is_transactional = record.batch.header().is_transactional;
-                Box::new(messages(record, group, places).map(move |found| {
+                Box::new(messages(record, state, group, places).map(move |found| {
                     let found = found?;
                     let is_removed = |offset| state.is_removed(command.topic, command.queue, offset);
                     let is_aborted = is_transactional && found.queue_offset.is_some_and(is_removed);
@@ -72,11 +73,13 @@ pub(super) fn relocated<'a>(
 /// `places` has the position, the queue offset and the store time of each message.
 fn messages<'a>(
     record: &BatchRecord,
+    state: &'a BrokerState,
     group: GroupId,
     places: impl Iterator<Item = (u32, Option<u64>, UnixMillis)> + 'a,
 ) -> Box<dyn Iterator<Item = Result<Found, String>> + 'a> {
     match record.open() {
         Ok(opened) => Box::new(places.map(move |(position, offset, stored_at)| {
+            let group = state.group_of_place(group, opened.topic, opened.queue, offset.unwrap_or(u64::MAX));
             let message = opened.message(position, group, offset.unwrap_or(position.into()), stored_at);
             Ok(Found::at(message.ok_or("the batch has too few messages")?, offset, stored_at))
         })),

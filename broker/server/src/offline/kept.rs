@@ -65,6 +65,7 @@ pub(super) fn visit(
                 let is_aborted = state.is_aborted(topic, queue, span.first);
                 let status = if is_aborted { Status::HalfRolledBack } else { Status::Stored };
                 let found = (span.first..span.end()).zip(span.position()..).map(|(offset, position)| {
+                    let group = state.group_of_place(group, topic, queue, offset);
                     let message = opened.message(position, group, offset, span.stored_at)?;
                     Some(Found { status, ..Found::at(message, Some(offset), span.stored_at) })
                 });

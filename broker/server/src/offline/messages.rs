@@ -160,7 +160,7 @@ pub fn export(
         let (state, now) = (Arc::clone(&reader.replay.state), reader.now);
         let found: Box<dyn Iterator<Item = Result<Found, String>>> = match &command {
             Command::AppendBatches(append) => {
-                Box::new(batches::sent(append, answer.as_ref(), (log.group(), entry.payload_at, now)))
+                Box::new(batches::sent(append, answer.as_ref(), &state, (log.group(), entry.payload_at, now)))
             }
             Command::RelocateQueue(_) if answer.as_ref().is_some_and(|it| *it != Answer::Relocated(true)) => {
                 continue;

@@ -6,7 +6,8 @@
 //! 1. It creates the file `recovered` beside the log. While that exists, the broker holds requests until a
 //!    majority of the members votes.
 //! 2. It gives the replica a new id and the group a new identity, which fences the old members.
-//! 3. It appends a membership whose only voter is that replica, and a roster if the group has one.
+//! 3. It appends a membership whose only voter is that replica, the beginning of a new history, and a roster if the
+//!    group has one.
 //!
 //! | Found | Result |
 //! |---|---|
@@ -22,8 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
-use ledgermq_common::{LogIndex, NodeId, Term, features};
+use ledgermq_common::{FeatureLevel, LogIndex, NodeId, Term, features};
 use ledgermq_peers::PeerTls;
 use ledgermq_proto::admin::Replica;
 use ledgermq_raft_store::EntryId;
@@ -31,6 +33,7 @@ use ledgermq_raft_store::group::{Founding, Import};
 use ledgermq_raft_store::io::RealDisk;
 use ledgermq_raft_store::offline::{Members, ReplicaInfo};
 use ledgermq_raft_store::store::{Identity, StoreConfig};
+use ledgermq_state::command::BeginHistory;
 use ledgermq_state::{Command, Roster};
 use rustix::fs::FlockOperation;
 
@@ -75,6 +78,13 @@ pub struct Survivor {
     term_seen: Term,
     roster: Option<Roster>,
     founding: Founding,
+    feature_level: FeatureLevel,
+}
+
+/// The first command of a recovered or restored group, if its members can apply it.
+pub(crate) fn begin_history(level: FeatureLevel, log_time: UnixMillis) -> Option<Bytes> {
+    (level >= features::HISTORIES)
+        .then(|| Command::BeginHistory(BeginHistory { at: SystemClock.now() }).encode(log_time))
 }
 
 impl<'a> Recovery<'a> {
@@ -121,7 +131,8 @@ impl<'a> Recovery<'a> {
                 Import::in_place(store, group.identity.clone(), Arc::new(RealDisk), group.term_seen)?;
             let roster = group.roster.clone().map(|roster| Command::SetRoster(roster).encode(group.last_at));
             let founding = Founding { at: SystemClock.now(), ..group.founding.clone() };
-            import.with_founding(founding).finish(self.config.advertised_peer(), roster).await?;
+            let commands = begin_history(group.feature_level, group.last_at).into_iter().chain(roster);
+            import.with_founding(founding).finish(self.config.advertised_peer(), commands).await?;
         }
         Ok(())
     }
@@ -187,6 +198,7 @@ impl Survivor {
             warnings: Vec::new(),
             needs_recovery: !is_alone || is_repeat || !chosen.is_empty(),
             founding,
+            feature_level,
             identity: replica.identity,
             segment_bytes: log.segment_bytes(),
             term_seen: replica.term,
@@ -194,6 +206,9 @@ impl Survivor {
         };
         if !survivor.needs_recovery {
             return Ok(survivor);
+        }
+        if feature_level < features::HISTORIES {
+            survivor.warnings.push(format!("at feature level {feature_level}, a running consumer can skip new messages; restart all consumers"));
         }
         if !votes {
             let warning = "this replica was not a voter: it was still copying the log, or had been removed, and \

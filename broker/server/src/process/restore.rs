@@ -24,7 +24,7 @@ use std::time::Duration;
 use ledgermq_backup::{Backup, BackupError, GroupBackup};
 use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_common::times::date_of;
-use ledgermq_common::{GroupId, LogIndex, NodeId, PhysicalOffset, Term};
+use ledgermq_common::{FeatureLevel, GroupId, LogIndex, NodeId, PhysicalOffset, Term};
 use ledgermq_peers::{Connect as _, PeerTls};
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
 use ledgermq_proto::admin::{BackupBase, BackupEntries, NodeAddresses, Roster};
@@ -33,7 +33,7 @@ use ledgermq_raft_store::EntryId;
 use ledgermq_raft_store::group::{Base, Founding, Import};
 use ledgermq_raft_store::io::RealDisk;
 use ledgermq_raft_store::store::{EntryKind, Identity, SnapshotBoundary, StoreConfig, StoredEntry};
-use ledgermq_state::{Command, ReleaseLog};
+use ledgermq_state::{BrokerState, Command, ReleaseLog};
 use prost::Message as _;
 
 pub use self::check::{Gap, check};
@@ -273,6 +273,10 @@ async fn write_log(
     let identity =
         Identity { cluster: config.cluster.name.clone(), group: GroupId(group.id), node: config.node_id() };
     let import = Import::begin(store, identity, Arc::new(RealDisk), base_of(saved)?).await?;
+    let mut level = match base_of(saved)? {
+        Some(base) => BrokerState::feature_level_of_snapshot(base.body)?,
+        None => FeatureLevel::FIRST,
+    };
     let mut end = LogEnd::default();
     'log: for file in saved.log_files() {
         let mut file = file?;
@@ -282,6 +286,9 @@ async fn write_log(
                 if !end.advance(&entry, saved, until) {
                     import.append(&entries).await?;
                     break 'log;
+                }
+                if let Some(Command::RaiseFeatureLevel(raise)) = check::short_command(&entry) {
+                    level = level.max(raise.level);
                 }
                 entries.push(entry_from_wire(entry));
             }
@@ -297,7 +304,8 @@ async fn write_log(
     let release = gap.map(|gap| Command::ReleaseLog(ReleaseLog { below: gap.log_start }).encode(end.at));
     let members = group.members.iter().copied().map(NodeId).collect();
     let import = import.with_founding(Founding { at: SystemClock.now(), members, is_repeat: false });
-    Ok((end, import.finish(config.advertised_peer(), new_roster.into_iter().chain(release)).await?))
+    let commands = recover::begin_history(level, end.at).into_iter().chain(new_roster).chain(release);
+    Ok((end, import.finish(config.advertised_peer(), commands).await?))
 }
 
 fn base_of(saved: &GroupBackup) -> Result<Option<Base>, RestoreError> {

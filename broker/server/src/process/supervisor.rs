@@ -133,6 +133,7 @@ impl Supervisor {
         tasks.spawn(renew_leases(weak()));
         tasks.spawn(check_transactions(weak()));
         tasks.spawn(crate::execution::sweep_transactions(weak(), self.edge.clone()));
+        tasks.spawn(crate::execution::follow_histories(weak(), self.edge.clone()));
         tasks.spawn(bury_exhausted(weak()));
         tasks.spawn(fire_timers(weak()));
         tasks.spawn(keep_retention(weak()));

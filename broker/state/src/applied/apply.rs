@@ -61,6 +61,7 @@ impl Applied {
                 self.window.expire(self.scalars.now);
                 self.applying_at = entry.payload_at;
                 self.applying_index = entry.id.index;
+                self.applying_term = entry.id.term;
                 self.mark_time(entry.payload_at);
                 self.execute(command, entry.payload_at, effects)
             }
@@ -134,6 +135,8 @@ impl Applied {
             Command::CompleteTransaction(of) => Ok(Answer::Coordinated(self.complete_transaction(of.serial))),
             Command::BeginTransaction(command) => Ok(Answer::Participated(self.begin_transaction(command))),
             Command::WriteMarkers(marker) => Ok(Answer::Participated(self.write_markers(marker, effects))),
+            Command::BeginHistory(command) => Ok(self.begin_history(command)),
+            Command::FollowHistory(command) => Ok(self.follow_history(&command)),
             Command::DeadLetter(command) => self.dead_letter(&command, payload_at, effects),
             Command::RedriveDeadLetters(command) => self.redrive(&command, effects),
             Command::AppendDelayed(command) => self.append_delayed(&command, payload_at, effects),
@@ -415,6 +418,7 @@ impl Applied {
         self.drop_offsets(|_, topic| topic == id);
         self.drop_filters(|_, topic| topic == id);
         self.drop_generations(id);
+        self.drop_history_ends(id);
         self.set_topic_config(id, Default::default());
         self.drop_locks(|_, topic, _| topic == id);
         self.mark_mixed(id, false);

@@ -17,6 +17,7 @@ mod filters;
 pub(crate) mod generations;
 pub(crate) mod group_admin;
 mod group_options;
+mod histories;
 pub(crate) mod leases;
 pub(crate) mod lite;
 pub(crate) mod members;
@@ -49,7 +50,7 @@ use hashbrown::HashSet;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::features::SNAPSHOTS_NAME_FILES;
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
-use ledgermq_common::{FeatureLevel, LogIndex, PhysicalOffset};
+use ledgermq_common::{FeatureLevel, LogIndex, PhysicalOffset, Term};
 use ledgermq_raft_store::EntryId;
 
 use super::checkpoint::{Cut, Kept, Minimums, TimerCut};
@@ -165,6 +166,8 @@ pub(crate) struct Applied {
     pub(crate) applying_at: PhysicalOffset,
     /// The log index of that entry.
     pub(crate) applying_index: LogIndex,
+    pub(crate) applying_term: Term,
+    pub(crate) histories: histories::Histories,
     pub(crate) lite: LiteTopics,
     /// Of consumer groups whose members do not agree about a topic: what the members want.
     pub(crate) filters: BTreeMap<(ConsumerGroupId, TopicId), Vec<String>>,

@@ -39,7 +39,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledgermq_common::ResetMark;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::CLIENT_EXPIRY_MS;
 
@@ -228,8 +227,9 @@ impl Applied {
 
     /// What was committed with knowledge of an earlier reset counts no more.
     fn mark_reset(&mut self, group: ConsumerGroupId, topic: TopicId, queue: u32) {
+        let mark = self.offsets.mark_at(self.applying_index);
         let resets = self.offsets.resets.entry((group, topic)).or_default();
-        resets.last.insert(queue, ResetMark(self.applying_index.get()));
+        resets.last.insert(queue, mark);
         self.dirty.insert(RecordKey::Resets((group, topic)));
     }
 

@@ -36,6 +36,8 @@ pub(crate) struct GroupOffsets {
     pub(crate) committed: BTreeMap<(ConsumerGroupId, TopicId, u32), u64>,
     pub(crate) resets: BTreeMap<(ConsumerGroupId, TopicId), Resets>,
     pub(crate) versions: BTreeMap<(ConsumerGroupId, TopicId, u32), OffsetVersion>,
+    /// The mark of the last recovery or restore. Derived from the [histories](super::histories).
+    pub(crate) first_mark: ResetMark,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -79,7 +81,12 @@ impl GroupOffsets {
 
     pub(crate) fn last_reset(&self, group: ConsumerGroupId, topic: TopicId, queue: u32) -> ResetMark {
         let resets = self.resets.get(&(group, topic));
-        resets.and_then(|resets| resets.last.get(&queue)).copied().unwrap_or_default()
+        resets.and_then(|resets| resets.last.get(&queue)).copied().unwrap_or_default().max(self.first_mark)
+    }
+
+    /// The mark of a reset by this entry.
+    pub(super) fn mark_at(&self, index: LogIndex) -> ResetMark {
+        ResetMark(self.first_mark.get() + index.get())
     }
 }
 
@@ -193,11 +200,11 @@ impl Applied {
         let moves: Vec<(u32, u64)> = command.queues.iter().filter_map(known).collect();
         let answer = Answer::OffsetsSet(u32::try_from(moves.len()).unwrap_or(u32::MAX));
         if !moves.is_empty() {
+            let mark = self.offsets.mark_at(self.applying_index);
             let resets = self.offsets.resets.entry((group, topic)).or_default();
             if !resets.is_new(command.id) {
                 return Ok(answer);
             }
-            let mark = ResetMark(self.applying_index.get());
             resets.last.extend(moves.iter().map(|(queue, _)| (*queue, mark)));
             self.dirty.insert(RecordKey::Resets((group, topic)));
         }

@@ -33,6 +33,7 @@ mod fingerprint;
 mod generation;
 mod group_admin;
 mod group_options;
+mod history;
 mod lite;
 mod member;
 mod message;
@@ -88,6 +89,7 @@ pub use generation::{
 };
 pub use group_admin::{ClearConsumerGroup, ForbidTopic};
 pub use group_options::{GroupOptions, SetGroupOptions};
+pub use history::{BeginHistory, FollowHistory};
 pub use ledgermq_common::message::MessageProperties;
 pub use lite::{
     AppendLite, ExpireLite, GroupAttributes, LiteAction, LiteStart, PRIORITY_FACTOR_MAX, SetGroupAttributes,
@@ -284,6 +286,8 @@ commands! {
     243 CompleteTransaction(TransactionSerial) since PRODUCERS,
     244 BeginTransaction(BeginTransaction) since PRODUCERS,
     245 WriteMarkers(Marker) since PRODUCERS,
+    247 BeginHistory(BeginHistory) since HISTORIES,
+    248 FollowHistory(FollowHistory) since HISTORIES,
     180 ConfigureTopic(ConfigureTopic) since TOPIC_CONFIG,
     181 SetRevokedPerm(SetRevokedPerm) since TOPIC_CONFIG,
     182 SetKvConfig(SetKvConfig) since TOPIC_CONFIG,

@@ -2,6 +2,8 @@
 
 use std::io::{self, Read};
 
+use ledgermq_common::FeatureLevel;
+
 use super::*;
 use crate::arriving::Arriving;
 use crate::consume_queue::ids::{is_ids_file_lost, read_id, read_ids_file};
@@ -29,12 +31,7 @@ pub(crate) fn receive(
             SCALARS => applied.scalars = Scalars::read(&mut reader).map_err(malformed)?,
             RECORDS => {
                 while reader.remaining() > 0 {
-                    let key_bytes = usize::from(reader.u16("key length").map_err(malformed)?);
-                    let key = reader.bytes(key_bytes, "key").map_err(malformed)?;
-                    let value_bytes = reader.u32("value length").map_err(malformed)? as usize;
-                    let value = reader.bytes(value_bytes, "value").map_err(malformed)?;
-                    let key = RecordKey::decode(&key).ok_or_else(|| damaged("record key"))?;
-                    let value = RecordValue::decode(key, &value).map_err(malformed)?;
+                    let (key, value) = read_record(&mut reader)?;
                     applied.load_record(key, value).map_err(io::Error::other)?;
                     records += 1;
                 }
@@ -92,6 +89,38 @@ pub(crate) fn receive(
                 return Ok(applied);
             }
             _ => return Err(damaged("section kind")),
+        }
+    }
+}
+
+fn read_record(reader: &mut FieldReader<'_>) -> io::Result<(RecordKey, RecordValue)> {
+    let malformed = |error: MalformedField| damaged(error.field);
+    let key_bytes = usize::from(reader.u16("key length").map_err(malformed)?);
+    let key = reader.bytes(key_bytes, "key").map_err(malformed)?;
+    let value_bytes = reader.u32("value length").map_err(malformed)? as usize;
+    let value = reader.bytes(value_bytes, "value").map_err(malformed)?;
+    let key = RecordKey::decode(&key).ok_or_else(|| damaged("record key"))?;
+    Ok((key, RecordValue::decode(key, &value).map_err(malformed)?))
+}
+
+impl crate::BrokerState {
+    /// Reads a snapshot up to its first record, which is the feature level unless that is the first level.
+    pub fn feature_level_of_snapshot(from: ledgermq_raft_store::SnapshotReader) -> io::Result<FeatureLevel> {
+        let (_, mut from) = crate::kept::copy::receive(from, LogIndex(0), None)?;
+        let mut magic = [0; MAGIC_WHOLE.len()];
+        from.read_exact(&mut magic)?;
+        names_files(&magic)?;
+        loop {
+            match read_section(&mut from)? {
+                (SCALARS | FILES, _) => {}
+                (RECORDS, content) if !content.is_empty() => {
+                    return Ok(match read_record(&mut FieldReader::new(&content))? {
+                        (_, RecordValue::FeatureLevel(level)) => level,
+                        _ => FeatureLevel::FIRST,
+                    });
+                }
+                _ => return Ok(FeatureLevel::FIRST),
+            }
         }
     }
 }

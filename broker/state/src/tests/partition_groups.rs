@@ -91,6 +91,14 @@ pub(super) fn step(state: &BrokerState, kind: u8, a: u8, b: u8) -> Command {
         2..=5 => join(id, !b.is_multiple_of(4), &["range", "sticky"][usize::from(b % 2)..], b.into()),
         6 | 7 => assign(state, id),
         8 => leave(id),
+        9 if b.is_multiple_of(4) => {
+            Command::BeginHistory(crate::command::BeginHistory { at: UnixMillis(START) })
+        }
+        9 if b % 4 == 1 => {
+            let (from, ends) =
+                (state.followed_epoch(GroupId(2)), [((CatalogId(1), u32::from(a % 3)), 1)].into());
+            Command::FollowHistory(crate::command::FollowHistory { group: 2, from, to: b.into(), ends })
+        }
         9 => time_out(state),
         10 => commit(
             member(id, Some(header.generation)),

@@ -354,3 +354,11 @@ impl Read for Watched {
         self.from.read(out)
     }
 }
+
+#[test]
+fn a_snapshot_tells_its_feature_level_without_being_restored() {
+    for (stays_at_first_level, level) in [(true, FeatureLevel::FIRST), (false, FeatureLevel::NEWEST)] {
+        let (_, snapshot) = Node::with(Log { stays_at_first_level, ..Log::default() }).snapshot();
+        assert_eq!(BrokerState::feature_level_of_snapshot(stream(&snapshot)).expect("read"), level);
+    }
+}

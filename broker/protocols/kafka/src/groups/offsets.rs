@@ -1,4 +1,4 @@
-//! OffsetCommit and OffsetFetch. The leader epoch of a commit is not stored: fetched records have none.
+//! OffsetCommit and OffsetFetch. The leader epoch of a commit limits its offset, and is not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use ledgermq_proto::admin::partition_group_member::TopicPartitions;
 use ledgermq_proto::admin::partition_group_operation::{Commit, FetchOffsets, Member};
 
 use super::{ask, change, group_for};
-use crate::{Call, names};
+use crate::{Call, histories, names};
 
 /// The topics of a request, each with its partitions or the error of all its partitions.
 pub(super) struct Topics(BTreeMap<String, Result<Arc<PartitionedTopic>, ErrorCode>>);
@@ -82,21 +82,25 @@ async fn commit(call: &Call, request: &OffsetCommitRequest) -> Result<Vec<ErrorC
     let topics = Topics::look_up(call, names, Intent::Subscribe).await?;
     // Of several offsets for one partition, the last one counts.
     let mut offsets = BTreeMap::new();
-    let mut check = |name: &str, of: &OffsetCommitRequestPartition| {
+    let mut check = |name: &str, of: &OffsetCommitRequestPartition, offset| {
         let (topic, partition) = topics.partition(name, of.partition_index)?;
         let metadata = of.committed_metadata.clone().unwrap_or_default();
         if metadata.len() > OFFSET_METADATA_BYTES_MAX {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
         }
-        offsets.insert(
-            (topic, partition),
-            PartitionOffset { topic, partition, offset: of.committed_offset, metadata },
-        );
+        offsets.insert((topic, partition), PartitionOffset { topic, partition, offset, metadata });
         Ok((topic, partition))
     };
     let mut checked = Vec::new();
     for topic in &request.topics {
-        checked.extend(topic.partitions.iter().map(|of| check(&topic.name, of)));
+        for of in &topic.partitions {
+            let mut offset = of.committed_offset;
+            if let Some(Ok(found)) = topics.0.get(&topic.name) {
+                let position = (offset, of.committed_leader_epoch);
+                offset = histories::offset_to_commit(call, found, of.partition_index, position).await?;
+            }
+            checked.push(check(&topic.name, of, offset));
+        }
     }
     let keys = Vec::from_iter(offsets.keys().copied());
     let member = Member {

@@ -11,7 +11,7 @@ use ledgermq_kafka::{
 use ledgermq_proto::admin::PartitionOffset;
 
 use super::{TIMEOUT, check_group, check_id, error_of, find_topic, partition_of, producer_of, serial_of};
-use crate::Call;
+use crate::{Call, histories};
 
 pub(crate) async fn txn_offset_commit(
     call: &Call,
@@ -26,25 +26,24 @@ pub(crate) async fn txn_offset_commit(
             Ok(()) => find_topic(call, &context, &topic.name, Intent::Subscribe(&topic.name)).await,
             Err(code) => Err(code),
         };
-        let partitions = topic.partitions.into_iter().map(|of| {
-            let accepted = found.as_ref().map_err(|code| *code).and_then(|found| {
+        let mut partitions = Vec::new();
+        for of in topic.partitions {
+            let accepted = async {
+                let found = found.as_ref().map_err(|code| *code)?;
                 let partition = partition_of(found, of.partition_index)?.index;
                 let metadata = of.committed_metadata.unwrap_or_default();
                 if metadata.len() > OFFSET_METADATA_BYTES_MAX {
                     return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
                 }
-                offsets.push(PartitionOffset {
-                    topic: found.number,
-                    partition,
-                    offset: of.committed_offset,
-                    metadata,
-                });
+                let position = (of.committed_offset, of.committed_leader_epoch);
+                let offset = histories::offset_to_commit(call, found, of.partition_index, position).await?;
+                offsets.push(PartitionOffset { topic: found.number, partition, offset, metadata });
                 Ok(())
-            });
-            let error_code = accepted.err().unwrap_or_default();
-            TxnOffsetCommitResponsePartition { partition_index: of.partition_index, error_code }
-        });
-        let partitions = partitions.collect();
+            };
+            let error_code = accepted.await.err().unwrap_or_default();
+            partitions
+                .push(TxnOffsetCommitResponsePartition { partition_index: of.partition_index, error_code });
+        }
         topics.push(TxnOffsetCommitResponseTopic { name: topic.name, partitions });
     }
     if !offsets.is_empty()

@@ -11,6 +11,7 @@
 //! promises nothing: a member of an old generation is stopped when it commits.
 
 mod convert;
+mod histories;
 pub(super) mod lag;
 mod members;
 mod timers;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub(super) use self::convert::{read_offsets, write_refusal};
+pub use self::histories::follow_histories;
 pub use self::timers::coordinate_partition_groups;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::offsets::barrier;

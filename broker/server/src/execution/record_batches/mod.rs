@@ -78,5 +78,10 @@ fn no_such_queue(topic: &TopicView, queue: QueueId) -> Refused {
 fn queue_bounds(hosted: &HostedGroup, topic: &TopicView, queue: QueueId) -> Result<Bounds, Refused> {
     let bounds = hosted.state.queue_bounds(topic.id, queue).filter(|_| queue.get() < topic.settings.queues);
     let QueueBounds { start, stable_end, end } = bounds.ok_or_else(|| no_such_queue(topic, queue))?;
-    Ok(Bounds { start: QueueOffset(start), stable_end: QueueOffset(stable_end), end: QueueOffset(end) })
+    Ok(Bounds {
+        start: QueueOffset(start),
+        stable_end: QueueOffset(stable_end),
+        end: QueueOffset(end),
+        history: hosted.state.history(),
+    })
 }

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use ledgermq_common::ids::leader_epoch;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::group_call::Refused;
@@ -44,6 +45,10 @@ fn position(hosted: &HostedGroup, seek: &Seek, read_committed: bool) -> Result<P
     let found = match seek.target {
         SeekTarget::Start => return Ok(Position { bounds, offset: Some(bounds.start), timestamp: None }),
         SeekTarget::End => return Ok(Position { bounds, offset: Some(end), timestamp: None }),
+        SeekTarget::HistoryEnd(seen) => {
+            let end = hosted.state.history_end(topic.id, seek.queue, seen, leader_epoch::of(hosted.term()));
+            return Ok(Position { bounds, offset: end.map(QueueOffset), timestamp: None });
+        }
         SeekTarget::Timestamp(timestamp) => queue.first_at(offsets, timestamp)?,
         SeekTarget::MaxTimestamp => queue.latest(offsets)?,
     };

@@ -13,8 +13,8 @@ use prost::Message as _;
 
 use super::{LogEnd, RestoreError};
 
-/// Longer than any `ReleaseLog` command; spares decoding the messages.
-const RELEASE_BYTES_MAX: usize = 64;
+/// Longer than any `ReleaseLog` or `RaiseFeatureLevel` command; spares decoding the messages.
+const SHORT_BYTES_MAX: usize = 64;
 
 /// A backup retains messages from before the start of its log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,19 +49,18 @@ pub(super) fn find_gap(saved: &GroupBackup, until: Option<UnixMillis>) -> Result
                 if !end.advance(&entry, saved, until) {
                     break 'log;
                 }
-                released = released.max(released_by(&entry).unwrap_or_default());
+                if let Some(Command::ReleaseLog(release)) = short_command(&entry) {
+                    released = released.max(release.below);
+                }
             }
         }
     }
     Ok((released < starts_at).then(|| Gap { group: saved.name().to_owned(), log_start: starts_at }))
 }
 
-fn released_by(entry: &Entry) -> Option<PhysicalOffset> {
-    if entry.kind() != Kind::Command || entry.payload.len() > RELEASE_BYTES_MAX {
+pub(super) fn short_command(entry: &Entry) -> Option<Command> {
+    if entry.kind() != Kind::Command || entry.payload.len() > SHORT_BYTES_MAX {
         return None;
     }
-    match Command::decode(&entry.payload) {
-        Ok((_, Command::ReleaseLog(release))) => Some(release.below),
-        _ => None,
-    }
+    Command::decode(&entry.payload).ok().map(|(_, command)| command)
 }

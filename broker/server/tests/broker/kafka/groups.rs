@@ -96,7 +96,7 @@ impl Member {
     }
 
     /// Becomes the only member.
-    fn take_group(&mut self) {
+    pub(super) fn take_group(&mut self) {
         let id = self.join().leader;
         let correlation_id = self.begin_sync(&[(&id, ASSIGNMENT)]);
         assert_eq!(self.synced(correlation_id), ASSIGNMENT);

@@ -7,6 +7,7 @@ pub mod client;
 mod data;
 mod failover;
 mod groups;
+mod histories;
 mod other_protocols;
 mod tombstones;
 mod transactions;

@@ -197,6 +197,18 @@ impl Applied {
         Ok(Vec::new())
     }
 
+    /// Removes the members of all groups. They give up their positions, and their late commits are rejected.
+    pub(in crate::applied) fn dismiss_partition_group_members(&mut self) {
+        let groups = self.partition_groups.groups.iter();
+        for (key, members) in
+            Vec::from_iter(groups.map(|(key, of)| (*key, Vec::from_iter(of.members.keys().copied()))))
+        {
+            if self.remove_members(key, members) {
+                self.rebalance(key);
+            }
+        }
+    }
+
     fn partition_group(&self, key: GroupKey) -> Option<&Group> {
         self.partition_groups.groups.get(&key)
     }

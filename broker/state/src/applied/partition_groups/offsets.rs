@@ -5,6 +5,8 @@
 //! | a member | in its generation, unless the group waits for its assignment |
 //! | outside the group | while the group has no members; in a transaction, always |
 
+use std::collections::BTreeMap;
+
 use ledgermq_common::LogIndex;
 
 use super::{
@@ -124,6 +126,22 @@ impl Applied {
             );
         }
         dropped.into_iter().for_each(|key| self.remove_offset(key));
+    }
+
+    /// Moves the offsets of all groups back to these ends of their partitions.
+    pub(in crate::applied) fn rewind_partition_offsets(&mut self, ends: &BTreeMap<(CatalogId, u32), u64>) {
+        let all = &mut self.partition_groups;
+        for (&(topic, partition), &end) in ends {
+            for (_, key) in all.readers.range((topic, 0)..=(topic, GroupKey::MAX)) {
+                let stored =
+                    all.groups.get_mut(key).and_then(|group| group.offsets.get_mut(&(topic, partition)));
+                if let Some(stored) = stored.filter(|stored| stored.offset.cast_signed() > end.cast_signed())
+                {
+                    stored.offset = end;
+                    self.dirty.insert(RecordKey::PartitionOffset((*key, topic, partition)));
+                }
+            }
+        }
     }
 
     /// Returns the group if it exists.

@@ -421,6 +421,20 @@ impl Applied {
         pending.any(|pending| pending.offsets.contains_key(&(topic, partition)))
     }
 
+    /// Moves the offsets of the current transactions back to these ends of their partitions.
+    pub(crate) fn rewind_pending_offsets(&mut self, ends: &BTreeMap<(CatalogId, u32), u64>) {
+        for key in BTreeSet::from_iter(self.producers.coordinator.by_group.values().flatten().copied()) {
+            self.update_transactional_id(key, |id| {
+                let groups = id.transaction.iter_mut().flat_map(|current| current.offsets.values_mut());
+                for (partition, pending) in groups.flat_map(|group| &mut group.offsets) {
+                    if let Some(end) = ends.get(partition) {
+                        pending.offset = pending.offset.min(end.cast_signed());
+                    }
+                }
+            });
+        }
+    }
+
     fn next_producer_number(&mut self) -> u64 {
         let last = &mut self.producers.coordinator.last_number;
         *last = last.saturating_add(1).max(self.scalars.now.get().saturating_mul(NUMBERS_PER_MS));

@@ -1,0 +1,73 @@
+//! Leader epochs tell consumers that a recovery or restore has truncated a partition (KIP-320, ADR 0082).
+//!
+//! Every batch and offset that a consumer gets has the first leader epoch of the present history, whenever it was
+//! written. An election truncates nothing, so it fences no request.
+
+use ledgermq_common::GroupName;
+use ledgermq_common::ids::leader_epoch;
+use ledgermq_edge::catalog::PartitionedTopic;
+use ledgermq_edge::record_batches::{Bounds, Position, Seek, SeekTarget};
+use ledgermq_kafka::ErrorCode;
+
+use crate::Call;
+
+/// Epochs this close differ by elections. Two restores of one backup begin at two of a million epochs.
+const SAME_HISTORY_WITHIN: u32 = 256;
+
+pub(crate) fn epoch_of(bounds: Bounds) -> i32 {
+    bounds.history.map_or(-1, u32::cast_signed)
+}
+
+fn current_epoch(call: &Call, group: &GroupName) -> u32 {
+    leader_epoch::of(call.edge().leaders().get(group).term)
+}
+
+/// Rejects the fetch of a consumer whose metadata is of another history, so that it validates its position first.
+pub(crate) fn check_fetch(
+    call: &Call,
+    group: &GroupName,
+    known: i32,
+    bounds: Bounds,
+) -> Result<(), ErrorCode> {
+    match (u32::try_from(known), bounds.history) {
+        (Ok(known), Some(history)) if known < history => Err(ErrorCode::FENCED_LEADER_EPOCH),
+        (Ok(known), Some(history @ 1..))
+            if known > current_epoch(call, group).max(history) + SAME_HISTORY_WITHIN =>
+        {
+            Err(ErrorCode::UNKNOWN_LEADER_EPOCH)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The offset to store for a commit: no later than the end of the history in which the consumer reached it.
+pub(crate) async fn offset_to_commit(
+    call: &Call,
+    topic: &PartitionedTopic,
+    partition: i32,
+    (offset, epoch): (i64, i32),
+) -> Result<i64, ErrorCode> {
+    let (Ok(seen), Some(partition)) = (u32::try_from(epoch), topic.partition(partition.cast_unsigned()))
+    else {
+        return Ok(offset);
+    };
+    let current = current_epoch(call, partition.group);
+    if leader_epoch::range_start(current) == 0 || seen.abs_diff(current) <= SAME_HISTORY_WITHIN {
+        return Ok(offset);
+    }
+    let seek =
+        Seek { topic: topic.name.clone(), queue: partition.queue, target: SeekTarget::HistoryEnd(seen) };
+    let found = call.edge().seek(&call.context, partition.group, vec![seek], false).await;
+    let end = found
+        .map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?
+        .iter()
+        .flatten()
+        .find_map(Position::history_end);
+    let Some(end) = end.map(|end| end.get().cast_signed()).filter(|end| *end < offset) else {
+        return Ok(offset);
+    };
+    if call.front.shared.counters.may_log("commit_of_lost_offset") {
+        tracing::warn!(topic = %topic.name, partition = partition.index, offset, end, "lowered a commit from before a recovery");
+    }
+    Ok(end)
+}

@@ -1,0 +1,140 @@
+//! Histories: a recovery or restore takes entries back, and their offsets are assigned again (ADR 0082).
+//!
+//! | Record | Key | Value |
+//! |---|---|---|
+//! | `History` | `H` 1, its first leader epoch u32 | when it began |
+//! | `HistoryEnds` | `H` 2, topic u32, that epoch u32 | where each queue ended then; no record if all were empty |
+//! | `FollowedEpoch` | `H` 3, broker group u32 | its leader epoch to which the offsets of partition groups belong |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::ids::leader_epoch;
+use ledgermq_common::{GroupId, QueueId, ResetMark, features};
+
+use super::Applied;
+use super::catalog::CatalogTopic;
+use crate::answer::Answer;
+use crate::command::{BeginHistory, FollowHistory};
+use crate::machine::BrokerState;
+use crate::names::{CatalogId, TopicId};
+use crate::records::{RecordKey, in_map};
+
+#[derive(Debug, Default)]
+pub(crate) struct Histories {
+    begun: BTreeMap<u32, UnixMillis>,
+    ends: BTreeMap<(TopicId, u32), Vec<u64>>,
+    followed: BTreeMap<u32, u32>,
+}
+
+in_map! { History: b"H\x01", u32 => UnixMillis, histories.begun, Applied::insert_history }
+in_map! { HistoryEnds: b"H\x02", (TopicId, u32) => Vec<u64>, histories.ends }
+in_map! { FollowedEpoch: b"H\x03", u32 => u32, histories.followed }
+
+/// Where the counters that clients hold start in a history: 2^45 after those of the one before, and below 2^53.
+fn first_number(history: u32) -> u64 {
+    u64::from(history) << 22
+}
+
+impl Histories {
+    fn end_before(&self, history: u32, topic: TopicId, queue: QueueId) -> u64 {
+        self.ends.get(&(topic, history)).and_then(|ends| ends.get(queue.get() as usize)).copied().unwrap_or(0)
+    }
+}
+
+impl Applied {
+    pub(super) fn begin_history(&mut self, command: BeginHistory) -> Answer {
+        let history = leader_epoch::of(self.applying_term);
+        self.insert_history(history, command.at.max(self.scalars.now));
+        self.dirty.insert(RecordKey::History(history));
+        self.scalars.next_epoch = self.scalars.next_epoch.max(first_number(history));
+        for (&id, topic) in self.topics.iter().filter(|(_, of)| of.queues.iter().any(|range| range.max > 0)) {
+            self.histories.ends.insert((id, history), topic.queues.iter().map(|range| range.max).collect());
+            self.dirty.insert(RecordKey::HistoryEnds((id, history)));
+        }
+        self.dismiss_partition_group_members();
+        Answer::ConfigSet(true)
+    }
+
+    fn insert_history(&mut self, history: u32, at: UnixMillis) {
+        self.histories.begun.insert(history, at);
+        self.offsets.first_mark = self.offsets.first_mark.max(ResetMark(first_number(history)));
+    }
+
+    pub(super) fn follow_history(&mut self, command: &FollowHistory) -> Answer {
+        if self.histories.followed.get(&command.group).copied().unwrap_or(0) != command.from {
+            return Answer::ConfigSet(false);
+        }
+        if !command.ends.is_empty() {
+            self.rewind_partition_offsets(&command.ends);
+            self.rewind_pending_offsets(&command.ends);
+            self.dismiss_partition_group_members();
+        }
+        self.histories.followed.insert(command.group, command.to);
+        self.dirty.insert(RecordKey::FollowedEpoch(command.group));
+        Answer::ConfigSet(true)
+    }
+
+    pub(super) fn drop_history_ends(&mut self, topic: TopicId) {
+        for &history in self.histories.begun.keys() {
+            if self.histories.ends.remove(&(topic, history)).is_some() {
+                self.dirty.insert(RecordKey::HistoryEnds((topic, history)));
+            }
+        }
+    }
+}
+
+impl BrokerState {
+    /// The present history; `None` at a feature level that does not record histories.
+    pub fn history(&self) -> Option<u32> {
+        let applied = self.applied_state();
+        let last = applied.histories.begun.keys().next_back().copied();
+        (applied.feature_level() >= features::HISTORIES).then(|| last.unwrap_or(0))
+    }
+
+    /// Up to where the queue is what a client saw in the leader epoch `seen`. `None` if that epoch belongs to the
+    /// present history, whose leader has the epoch `current`.
+    pub fn history_end(&self, topic: TopicId, queue: QueueId, seen: u32, current: u32) -> Option<u64> {
+        let histories = &self.applied_state().histories;
+        let (&next, _) = if seen <= current {
+            histories.begun.range(seen + 1..).next()?
+        } else {
+            // A restore has given up that whole history.
+            let sibling = histories.begun.range(leader_epoch::range_start(seen)..).next();
+            sibling.or(histories.begun.last_key_value())?
+        };
+        Some(histories.end_before(next, topic, queue))
+    }
+
+    /// Where the queue ended at each recovery or restore since that time, oldest first.
+    pub fn history_ends_since(&self, topic: TopicId, queue: QueueId, since: UnixMillis) -> Vec<u64> {
+        let histories = &self.applied_state().histories;
+        let recent = histories.begun.iter().filter(|(_, at)| **at >= since);
+        recent.map(|(&history, _)| histories.end_before(history, topic, queue)).collect()
+    }
+
+    /// The broker group as a [`PlaceId`](crate::PlaceId) names it: mixed with the history that assigned the offset, so
+    /// that a message never gets the id of a lost one.
+    pub fn group_of_place(&self, group: GroupId, topic: TopicId, queue: QueueId, offset: u64) -> GroupId {
+        let histories = &self.applied_state().histories;
+        let assigned =
+            histories.begun.keys().rfind(|history| histories.end_before(**history, topic, queue) <= offset);
+        GroupId(group.get() ^ assigned.copied().unwrap_or(0))
+    }
+
+    /// The last reset of a consumer group that was never reset.
+    pub fn first_reset_mark(&self) -> ResetMark {
+        self.applied_state().offsets.first_mark
+    }
+
+    pub fn followed_epoch(&self, group: GroupId) -> u32 {
+        self.applied_state().histories.followed.get(&group.get()).copied().unwrap_or(0)
+    }
+
+    /// The first `max` topics of the catalog from `from` on.
+    pub fn catalog_topics_from(&self, from: CatalogId, max: usize) -> Vec<(CatalogId, Arc<CatalogTopic>)> {
+        let applied = self.applied_state();
+        applied.catalog.topics.range(from..).take(max).map(|(id, topic)| (*id, Arc::clone(topic))).collect()
+    }
+}
