@@ -2,6 +2,9 @@
 
 use ledgermq_proto::admin::{Finding, Severity};
 
+/// The fact of `Why` that goes with [`MessageState::BehindTransaction`].
+pub const HELD_BACK_FACT: &str = "open transaction at offset";
+
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident, $list:ident: $($variant:ident $code:literal,)*) => {
         $(#[$doc])*
@@ -58,6 +61,7 @@ codes! {
     WritesDisabled "writes_disabled",
     TransactionsParked "transactions_parked",
     TransactionConflicts "transaction_conflicts",
+    TransactionLongOpen "transaction_long_open",
     LagGrowing "lag_growing",
     MessagesHidden "messages_hidden",
     FiltersDiffer "filters_differ",
@@ -77,6 +81,7 @@ codes! {
     Delayed "delayed",
     Recalled "recalled",
     TransactionOpen "transaction_open",
+    BehindTransaction "behind_transaction",
     NotCommitted "not_committed",
     Expired "expired",
     GroupUnknown "group_unknown",

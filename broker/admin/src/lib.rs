@@ -32,6 +32,7 @@ mod paging;
 mod partition_groups;
 mod partitions;
 mod permissions;
+mod producer_transactions;
 mod quotas;
 mod retention;
 mod spread;
@@ -54,6 +55,7 @@ pub use self::monitoring::{HISTORY_STEP_MS, matches_search};
 pub use self::names::check_names;
 use self::node::Node;
 pub use self::permissions::AdminRequest;
+pub use self::producer_transactions::PRODUCER_TRANSACTION_PREFIX;
 pub use self::topic_config::TopicUpdate;
 
 /// Cheap to clone.

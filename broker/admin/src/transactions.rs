@@ -1,6 +1,7 @@
 //! Open transactions and transaction conflicts.
 //!
 //! Both lists go through the broker groups by name. The cursor is the id of the last item, which names its group.
+//! The [transactions of Kafka producers](producer_transactions) follow the half messages.
 
 use ledgermq_common::GroupName;
 use ledgermq_common::names::excerpt;
@@ -12,7 +13,7 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::rocketmq::TransactionResolution;
 
-use crate::{Cluster, Error, ErrorKind, Result};
+use crate::{Cluster, Error, ErrorKind, PRODUCER_TRANSACTION_PREFIX, Result, producer_transactions};
 
 const PAGE_DEFAULT: u32 = 100;
 const PAGE_MAX: u32 = 1000;
@@ -22,8 +23,12 @@ pub async fn list(
     request: wire::ListTransactionsRequest,
 ) -> Result<wire::ListTransactionsResponse> {
     let mut listed = wire::ListTransactionsResponse::default();
-    let (mut wanted, mut is_topic_known) = (page_size(request.max), request.topic.is_empty());
-    for (group, after) in remaining_groups(cluster, &request.after)? {
+    let after_producer = request.after.strip_prefix(PRODUCER_TRANSACTION_PREFIX);
+    let (mut wanted, mut is_topic_known) =
+        (page_size(request.max), request.topic.is_empty() || after_producer.is_some());
+    let groups =
+        if after_producer.is_some() { Vec::new() } else { remaining_groups(cluster, &request.after)? };
+    for (group, after) in groups {
         let part = wire::ListTransactionsRequest { after, max: wanted, ..request.clone() };
         match cluster.call(&group, GroupRequest::ListTransactions(part)).await? {
             GroupResponse::Transactions(page) => {
@@ -44,6 +49,12 @@ pub async fn list(
     }
     let guard = cluster.edge().guard();
     listed.transactions.retain(|of| !guard.hides(cluster.context(), Intent::InspectTopic(&of.topic)));
+    if wanted > 0 && !request.only_parked {
+        let (after, max) = (after_producer.unwrap_or_default(), wanted as usize);
+        let page = producer_transactions::list(cluster, &request.topic, after, max).await?;
+        listed.next = page.get(max - 1).map(|last| last.transaction_id.clone()).unwrap_or_default();
+        listed.transactions.extend(page);
+    }
     Ok(listed)
 }
 
@@ -51,6 +62,10 @@ pub async fn show(
     cluster: &Cluster,
     request: wire::ShowTransactionRequest,
 ) -> Result<wire::ShowTransactionResponse> {
+    if let Some(name) = request.transaction_id.strip_prefix(PRODUCER_TRANSACTION_PREFIX) {
+        let transaction = Some(producer_transactions::show(cluster, name).await?);
+        return Ok(wire::ShowTransactionResponse { transaction, message: None });
+    }
     let (id, group) = locate(cluster, "transaction_id", &request.transaction_id)?;
     match cluster.call(&group, GroupRequest::ShowTransaction(id)).await? {
         GroupResponse::Transaction(shown) => Ok(shown),
@@ -62,6 +77,14 @@ pub async fn end(
     cluster: &Cluster,
     request: wire::EndTransactionRequest,
 ) -> Result<wire::EndTransactionResponse> {
+    if let Some(name) = request.transaction_id.strip_prefix(PRODUCER_TRANSACTION_PREFIX) {
+        if request.decision() != TransactionResolution::Rollback {
+            return Err(Error::invalid_argument(
+                "decision: must be ROLLBACK; only its producer knows whether a Kafka transaction is complete",
+            ));
+        }
+        return producer_transactions::abort(cluster, name).await.map(|()| wire::EndTransactionResponse {});
+    }
     let (id, group) = locate(cluster, "transaction_id", &request.transaction_id)?;
     let decision = match request.decision() {
         TransactionResolution::Commit => Decision::Commit,

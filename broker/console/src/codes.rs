@@ -133,6 +133,10 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::TransactionConflicts => {
             texts!("有 {n} 个事务冲突，消费者与生产者的状态可能不一致。", "请在事务消息页面逐个处理。")
         }
+        Problem::TransactionLongOpen => texts!(
+            "{detail} 的事务已持续 {time}，阻塞了主题 {topic} 的消费者。",
+            "请检查其生产者，或在事务消息页面回滚该事务。"
+        ),
         Problem::LagGrowing => texts!(
             "消费者组 {consumer_group} 在主题 {topic} 上堆积了 {n} 条消息，且仍在增长。",
             "请增加消费者，或用 `ledgermq admin group lag {group_word} {topic_word}` 找出消费慢的队列。"
@@ -201,6 +205,11 @@ pub fn explanation(language: Language, code: &str) -> Option<(Tone, &'static str
                 "The message is invisible until its producer or an administrator commits it.",
             ),
             ("事务尚未提交", "在生产者或管理员提交事务之前，消息对消费者不可见。"),
+        ),
+        MessageState::BehindTransaction => (
+            Warn,
+            ("Behind an open transaction", "Consumers wait for an earlier transaction in its queue."),
+            ("被未决事务阻塞", "消费者正在等待同一队列中更早的事务结束。"),
         ),
         MessageState::NotCommitted => (
             Plain,

@@ -55,8 +55,25 @@ impl Edge {
         context: &CallContext,
         init: InitProducer,
     ) -> Result<ProducerEpoch, ProducerError> {
+        self.next_epoch(context, ProducerRequest::Init(init)).await
+    }
+
+    /// As [`Self::decide_transaction`], and returns the epoch of the producer's next transaction.
+    pub async fn end_epoch(
+        &self,
+        context: &CallContext,
+        decide: DecideTransaction,
+    ) -> Result<ProducerEpoch, ProducerError> {
+        self.next_epoch(context, ProducerRequest::EndEpoch(decide)).await
+    }
+
+    async fn next_epoch(
+        &self,
+        context: &CallContext,
+        request: ProducerRequest,
+    ) -> Result<ProducerEpoch, ProducerError> {
         let home = self.home_group(context).await?;
-        let reply = self.ask_home(context, &home, ProducerRequest::Init(init)).await?;
+        let reply = self.ask_home(context, &home, request).await?;
         let Some(ProducerReply::Initialized(initialized)) = reply else {
             return Err(wrong_response(&home).into());
         };
@@ -279,6 +296,7 @@ pub(crate) fn intents(request: &ProducerRequest) -> Vec<Intent<'_>> {
         ProducerRequest::Init(init) if init.transactional_id.is_empty() => Vec::new(),
         ProducerRequest::Init(InitProducer { transactional_id, .. })
         | ProducerRequest::Decide(DecideTransaction { transactional_id, .. })
+        | ProducerRequest::EndEpoch(DecideTransaction { transactional_id, .. })
         | ProducerRequest::FindSerial(transactional_id) => vec![Intent::UseTransactionalId(transactional_id)],
         ProducerRequest::Extend(extend) => {
             let topics = extend.topics.iter().map(|of| Intent::Produce(&of.topic));

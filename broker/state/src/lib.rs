@@ -211,7 +211,7 @@ pub use planner::{ORDER_SCAN_ENTRIES_MAX, OrderOf, OrderedPlan, PlannedInOrder};
 pub use questions::{
     ConsumerGroupView, HandleRefusal, HandleTarget, Lag, RenewableLease, RepeatedDelivery, TopicView,
 };
-pub use queue_reads::{Isolation, QueueBounds, QueueRead};
+pub use queue_reads::{Isolation, QueueBounds, QueueRead, Visibility};
 pub use relocation::{
     Planning, RelocationError, RelocationLimits, RelocationStep, Relocator, SealError, SealLimits, SealStep,
     Sealer,

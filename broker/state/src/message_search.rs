@@ -277,10 +277,21 @@ impl BrokerState {
             let (_, span) = self.kept_files().span_at(physical).ok()??;
             return self.visible_in(topic, queue, span, physical);
         }
+        self.place_in_log(topic, queue, physical)
+            .filter(|(offset, _)| self.locate(topic, queue, *offset).is_some())
+    }
+
+    /// Where a message of the log is in such a queue, whatever its [visibility](Self::visibility).
+    pub fn place_in_log(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        physical: PhysicalOffset,
+    ) -> Option<(QueueOffset, IndexEntry)> {
         let parts = self.applied_state().parts(topic, queue);
         parts.into_iter().find_map(|part| {
             let offset = self.bisect(topic, queue, part.from..part.to, |span| is_before(span, physical));
-            self.visible_in(topic, queue, self.first_span(topic, queue, offset..part.to)?, physical)
+            message_in(self.first_span(topic, queue, offset..part.to)?, physical)
         })
     }
 
@@ -291,7 +302,7 @@ impl BrokerState {
         span: Span,
         address: PhysicalOffset,
     ) -> Option<(QueueOffset, IndexEntry)> {
-        // The message may belong to an aborted transaction.
+        // The message may belong to an open or aborted transaction.
         message_in(span, address).filter(|(offset, _)| self.locate(topic, queue, *offset).is_some())
     }
 

@@ -6,7 +6,8 @@
 //! |---|---|---|---|
 //! | removed by compaction | skips it | `None` | skips it |
 //! | a transaction's marker, or a message that it aborted | returns it | `None` | skips it |
-//! | at or above the last stable offset | returns it | returns it | ends before it |
+//! | a message of an open transaction | returns it | `None` | ends before it |
+//! | another one above the last stable offset | returns it | returns it | ends before it |
 //!
 //! The message at an offset never changes, although it may be relocated. A read may therefore take the state lock
 //! several times, and never reads a file under it.
@@ -52,6 +53,18 @@ pub enum Isolation {
     Committed,
 }
 
+/// What transactions mean for the message at an offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Visibility {
+    Visible,
+    /// Queries find it, and consumers wait for the open transaction that begins at this offset.
+    HeldBack {
+        by: u64,
+    },
+    Uncommitted,
+    Aborted,
+}
+
 /// Taken under the state lock, and read without it.
 enum View {
     Kept { files: Arc<KeptFiles>, topic: TopicId, queue: QueueId, offsets: Range<u64>, spans_max: usize },
@@ -77,6 +90,17 @@ impl Applied {
             stable_end: self.stable_end(topic, queue.get(), range),
             end: range.max,
         })
+    }
+
+    fn visibility(&self, topic: TopicId, queue: QueueId, offset: u64) -> Visibility {
+        if !self.aborted_ranges(topic, queue.get(), offset, offset.saturating_add(1)).is_empty() {
+            return Visibility::Aborted;
+        }
+        match self.queue_bounds(topic, queue).filter(|of| (of.stable_end..of.end).contains(&offset)) {
+            None => Visibility::Visible,
+            Some(_) if self.is_uncommitted(topic, queue.get(), offset) => Visibility::Uncommitted,
+            Some(bounds) => Visibility::HeldBack { by: bounds.stable_end },
+        }
     }
 
     /// The offsets of a queue that are in no kept file.
@@ -216,14 +240,17 @@ impl BrokerState {
         let (from, to) = (offset.get(), offset.get().checked_add(1)?);
         let view = {
             let applied = self.applied_state();
-            let is_aborted = !applied.aborted_ranges(topic, queue.get(), from, to).is_empty();
-            applied.view(topic, queue, from, to, 1).filter(|_| !is_aborted)?
+            let is_hidden = matches!(
+                applied.visibility(topic, queue, from),
+                Visibility::Uncommitted | Visibility::Aborted
+            );
+            applied.view(topic, queue, from, to, 1).filter(|_| !is_hidden)?
         };
         view.read().0.first()?.entries().next().map(|(_, entry)| entry)
     }
 
-    pub fn is_aborted(&self, topic: TopicId, queue: QueueId, offset: u64) -> bool {
-        !self.applied_state().aborted_ranges(topic, queue.get(), offset, offset + 1).is_empty()
+    pub fn visibility(&self, topic: TopicId, queue: QueueId, offset: u64) -> Visibility {
+        self.applied_state().visibility(topic, queue, offset)
     }
 
     /// Whether the queue had a message at `offset` that compaction has removed or that a transaction has aborted.

@@ -78,7 +78,7 @@ macro_rules! apis {
 // Produce starts at 0 only because librdkafka before 2.11.1 does not compress otherwise. Versions below 3 carry the
 // old record formats, and get an error response.
 apis! {
-    0 Produce: ProduceRequest => ProduceResponse, 0..=9, flexible since 9;
+    0 Produce: ProduceRequest => ProduceResponse, 0..=12, flexible since 9;
     1 Fetch: FetchRequest => FetchResponse, 4..=12, flexible since 12;
     2 ListOffsets: ListOffsetsRequest => ListOffsetsResponse, 1..=7, flexible since 6;
     3 Metadata: MetadataRequest => MetadataResponse, 0..=12, flexible since 9;
@@ -100,8 +100,8 @@ apis! {
     23 OffsetForLeaderEpoch: OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse, 2..=4, flexible since 4;
     24 AddPartitionsToTxn: AddPartitionsToTxnRequest => AddPartitionsToTxnResponse, 0..=3, flexible since 3;
     25 AddOffsetsToTxn: AddOffsetsToTxnRequest => AddOffsetsToTxnResponse, 0..=3, flexible since 3;
-    26 EndTxn: EndTxnRequest => EndTxnResponse, 0..=3, flexible since 3;
-    28 TxnOffsetCommit: TxnOffsetCommitRequest => TxnOffsetCommitResponse, 0..=3, flexible since 3;
+    26 EndTxn: EndTxnRequest => EndTxnResponse, 0..=5, flexible since 3;
+    28 TxnOffsetCommit: TxnOffsetCommitRequest => TxnOffsetCommitResponse, 0..=5, flexible since 3;
     32 DescribeConfigs: DescribeConfigsRequest => DescribeConfigsResponse, 1..=4, flexible since 4;
     33 AlterConfigs: AlterConfigsRequest => AlterConfigsResponse, 0..=2, flexible since 2;
     36 SaslAuthenticate: SaslAuthenticateRequest => SaslAuthenticateResponse, 0..=2, flexible since 2;

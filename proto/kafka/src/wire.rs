@@ -103,12 +103,23 @@ impl Reader {
     }
 
     pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
+        self.tagged_fields(|_, _| Ok(()))
+    }
+
+    /// Calls `visit` with each tag, while the input is the value of that field.
+    pub(crate) fn tagged_fields(
+        &mut self,
+        mut visit: impl FnMut(u32, &mut Self) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
         if self.is_flexible {
             let count = self.varint()?;
             self.count_elements(count as usize)?;
             for _ in 0..count {
-                let (_tag, length) = (self.varint()?, self.varint()?);
-                self.take(length as usize)?;
+                let (tag, length) = (self.varint()?, self.varint()?);
+                let value = self.take(length as usize)?;
+                let rest = std::mem::replace(&mut self.input, value);
+                visit(tag, self)?;
+                self.input = rest;
             }
         }
         Ok(())
@@ -127,16 +138,40 @@ impl Writer {
     fn length(&mut self, length: Option<usize>, is_short: bool) {
         let length = length.map_or(-1, |length| i32::try_from(length).expect("a frame is far below 2 GiB"));
         if self.is_flexible {
-            let mut rest = length.cast_unsigned().wrapping_add(1);
-            while rest >= 0x80 {
-                self.tail.put_u8(rest as u8 | 0x80);
-                rest >>= 7;
-            }
-            self.tail.put_u8(rest as u8);
+            self.varint(length.cast_unsigned().wrapping_add(1));
         } else if is_short {
             self.tail.put_i16(length as i16);
         } else {
             self.tail.put_i32(length);
+        }
+    }
+
+    fn varint(&mut self, mut rest: u32) {
+        while rest >= 0x80 {
+            self.tail.put_u8(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        self.tail.put_u8(rest as u8);
+    }
+
+    /// Encodes a tagged field, unless it has its default.
+    pub(crate) fn tagged<T: Wire>(&self, tag: u32, value: &T, default: &T) -> Option<(u32, Vec<u8>)> {
+        (value != default).then(|| {
+            let mut field = Self { pieces: Vec::new(), tail: BytesMut::new(), ..*self };
+            value.write(&mut field, false);
+            field.pieces.push(field.tail.freeze());
+            (tag, field.pieces.concat())
+        })
+    }
+
+    pub(crate) fn tagged_fields(&mut self, fields: &[Option<(u32, Vec<u8>)>]) {
+        if self.is_flexible {
+            self.varint(fields.iter().flatten().count() as u32);
+            for (tag, value) in fields.iter().flatten() {
+                self.varint(*tag);
+                self.varint(value.len() as u32);
+                self.tail.put_slice(value);
+            }
         }
     }
 
@@ -149,9 +184,7 @@ impl Writer {
     }
 
     pub(crate) fn no_tagged_fields(&mut self) {
-        if self.is_flexible {
-            self.tail.put_u8(0);
-        }
+        self.tagged_fields(&[]);
     }
 }
 
@@ -309,35 +342,48 @@ impl Wire for Records {
 /// Declares structures by their fields, in wire order: `name: Type, in VERSIONS, null since VERSION, default VALUE;`.
 ///
 /// The three clauses are optional. A field has its default in the versions that lack it. `None` is written as an empty
-/// value in the versions before `null since`.
+/// value in the versions before `null since`. Tagged fields follow a structure in brackets, each after its tag.
 macro_rules! structs {
     ($($name:ident {
         $($field:ident: $type:ty $(, in $versions:expr)? $(, null since $null:literal)? $(, default $default:expr)?;)*
-    })*) => {$(
+    } $([
+        $($tag:literal $tagged:ident: $tagged_type:ty, in $tagged_in:expr $(, default $absent:expr)?;)*
+    ])?)*) => {$(
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub struct $name {
             $(pub $field: $type,)*
+            $($(pub $tagged: $tagged_type,)*)?
         }
 
         #[allow(clippy::derivable_impls, reason = "only some structures have defaults of their own")]
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $crate::wire::first!($($default,)? Default::default()),)* }
+                Self {
+                    $($field: $crate::wire::first!($($default,)? Default::default()),)*
+                    $($($tagged: $crate::wire::first!($($absent,)? Default::default()),)*)?
+                }
             }
         }
 
         impl $crate::Wire for $name {
             fn read(reader: &mut $crate::wire::Reader, _: bool) -> Result<Self, $crate::DecodeError> {
                 let version = reader.version;
-                let read = Self {$(
+                #[allow(unused_mut, reason = "only some structures have tagged fields")]
+                let mut read = Self {$(
                     $field: if $crate::wire::is_in(version, $crate::wire::first!($($versions,)? ..)) {
                         $crate::Wire::read(reader, version >= $crate::wire::first!($($null,)? 0))
                             .map_err(|error| error.within(stringify!($field)))?
                     } else {
                         $crate::wire::first!($($default,)? Default::default())
                     },
-                )*};
-                reader.skip_tagged_fields().map_err(|error| error.within("tagged_fields"))?;
+                )* $($($tagged: $crate::wire::first!($($absent,)? Default::default()),)*)?};
+                let tagged = reader.tagged_fields(|_tag, _value| {
+                    $($(if _tag == $tag {
+                        read.$tagged = $crate::Wire::read(_value, false)?;
+                    })*)?
+                    Ok(())
+                });
+                tagged.map_err(|error| error.within("tagged_fields"))?;
                 Ok(read)
             }
 
@@ -346,7 +392,9 @@ macro_rules! structs {
                 $(if $crate::wire::is_in(version, $crate::wire::first!($($versions,)? ..)) {
                     $crate::Wire::write(&self.$field, writer, version >= $crate::wire::first!($($null,)? 0));
                 })*
-                writer.no_tagged_fields();
+                writer.tagged_fields(&[$($(
+                    writer.tagged($tag, &self.$tagged, &$crate::wire::first!($($absent,)? Default::default())),
+                )*)?]);
             }
         }
 
@@ -360,7 +408,14 @@ macro_rules! structs {
                         $crate::wire::first!($($null,)? 0),
                         $crate::wire::first!($($default,)? Default::default()),
                     ),
-                )*}
+                )* $($(
+                    $tagged: sampler.field(
+                        stringify!($tagged),
+                        $tagged_in,
+                        0,
+                        $crate::wire::first!($($absent,)? Default::default()),
+                    ),
+                )*)?}
             }
         }
     )*};

@@ -38,6 +38,11 @@ pub async fn explain(cluster: &Cluster, request: wire::WhyRequest) -> Result<wir
         let traces: Vec<(GroupName, wire::TraceMessageResponse)> = survey.ask(only).await?;
         traces.iter().for_each(|(_, trace)| refine(&mut explanation, trace, &request.consumer_group));
     }
+    if explanation.code == MessageState::BehindTransaction.code() {
+        // The explanation is right without the names.
+        explanation.detail =
+            crate::producer_transactions::in_words(cluster, &request.topic).await.unwrap_or_default();
+    }
     explanation.message = describe(&explanation, &request);
     Ok(wire::ExplainMessageResponse { explanation: Some(explanation), unavailable })
 }
@@ -96,6 +101,11 @@ fn describe(explanation: &wire::Explanation, request: &wire::WhyRequest) -> Stri
         MessageState::Recalled => "The message was recalled before it was due.".to_owned(),
         MessageState::TransactionOpen => {
             "The message is invisible because its transaction is neither committed nor rolled back."
+                .to_owned()
+        }
+        MessageState::BehindTransaction => {
+            format!("The message waits behind an open transaction in its queue. {}", explanation.detail)
+                .trim_end()
                 .to_owned()
         }
         MessageState::NotCommitted => "The transaction of the message was rolled back.".to_owned(),

@@ -2,6 +2,7 @@
 
 use ledgermq_proto::admin::Finding;
 
+use crate::PRODUCER_TRANSACTION_PREFIX;
 use crate::codes::Problem;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -139,6 +140,13 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::TransactionConflicts => (
             format!("The cluster has {}; consumers may disagree with a producer.", counted("transaction conflict")),
             "Resolve each one that `ledgermq admin transaction conflicts` shows.".to_owned(),
+        ),
+        Problem::TransactionLongOpen => (
+            format!("The transaction of {detail:?} has been open for {} s, and holds back the consumers of {topic}.", count / 1_000),
+            format!(
+                "Check its producer, or abort it with `ledgermq admin transaction rollback {}`.",
+                shell_word(&format!("{PRODUCER_TRANSACTION_PREFIX}{detail}"))
+            ),
         ),
         Problem::LagGrowing => (
             format!("The lag of consumer group {consumer_group} in topic {topic} is {} and growing.", counted("message")),

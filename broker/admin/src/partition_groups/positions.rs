@@ -15,7 +15,7 @@ use ledgermq_proto::admin::reset_offsets_request::To;
 use ledgermq_proto::admin::show_topic_response::Queue;
 
 use super::has_members;
-use crate::codes::MessageState;
+use crate::codes::{HELD_BACK_FACT, MessageState};
 use crate::names::topic_name;
 use crate::{Cluster, Error, Result};
 
@@ -179,6 +179,7 @@ pub(crate) async fn explain(
     let group_offset = partition.and_then(|partition| committed(&group).get(&partition.index).copied());
     let state = match group_offset {
         Some(at) if at > offset => MessageState::OffsetCommitted,
+        _ if explanation.code == MessageState::BehindTransaction.code() => MessageState::BehindTransaction,
         _ if group.member_count == 0 => MessageState::NoConsumers,
         _ => MessageState::Waiting,
     };
@@ -203,6 +204,7 @@ pub(crate) async fn why(
     let position = |name: &str| part.facts.iter().position(|fact| fact.name == name);
     let value = |name: &str| part.facts.get(position(name)?).map(|fact| fact.value.as_str());
     let mut explanation = wire::Explanation {
+        code: position(HELD_BACK_FACT).map_or("", |_| MessageState::BehindTransaction.code()).to_owned(),
         group: part.group.clone(),
         queue: value("queue").and_then(|queue| queue.parse().ok()),
         offset: value("offset").and_then(|offset| offset.parse().ok()),
@@ -210,7 +212,9 @@ pub(crate) async fn why(
     };
     // The later facts are about a RocketMQ consumer group of the same name.
     let of_message = position("visible since").map_or(part.facts.len(), |at| at + 1);
-    if !explain(cluster, request, &mut explanation).await? {
+    if !explain(cluster, request, &mut explanation).await?
+        || explanation.code == MessageState::BehindTransaction.code()
+    {
         return Ok(());
     }
     let fact = |name: &str, value: u64| wire::Fact { name: name.to_owned(), value: value.to_string() };

@@ -1,5 +1,6 @@
 //! Half messages that wait for their outcome, and outcomes that conflicted.
 
+use ledgermq_admin::PRODUCER_TRANSACTION_PREFIX;
 use ledgermq_edge::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::resolve_transaction_request::Action;
@@ -53,14 +54,18 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
     let rows = html! {
         @for of in &list.transactions {
             @let is_parked = of.state() == State::Parked;
+            @let is_half = !of.transaction_id.starts_with(PRODUCER_TRANSACTION_PREFIX);
             tr {
-                td { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) }
+                td {
+                    @if is_half { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) }
+                    @else { span.mono.clip { (of.transaction_id) " " (of.message_id) } }
+                }
                 td { (topic_link(&of.topic)) }
                 td { @if is_parked { (pill(Tone::Warn, page.t("Parked", "已挂起"))) } @else { (pill(Tone::Info, page.t("Pending", "待确认"))) } }
                 td.n { (format::duration(page.language, page.now_ms.saturating_sub(of.stored_ms))) }
                 td.n { (of.checks) }
                 td.n {
-                    @if is_parked { (NONE) }
+                    @if is_parked || !is_half { (NONE) }
                     @else if of.next_check_ms < page.now_ms { (page.t("When a producer connects", "等待生产者上线")) }
                     @else { (format::clock(of.next_check_ms)) }
                 }
@@ -71,10 +76,10 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
                             @if is_parked {
                                 (dialog("resume", page.t("Check again", "重新回查"), page.t("Producers will be asked for the outcome again.", "将重新向生产者回查事务状态。")))
                             }
-                            (dialog("commit", page.t("Commit", "提交"), page.t(
+                            @if is_half { (dialog("commit", page.t("Commit", "提交"), page.t(
                                 "Consumers will receive the message. Commit only if the producer's local transaction has committed.",
                                 "消费者将收到该消息。请确认生产者的本地事务已经提交。",
-                            )))
+                            ))) }
                             (dialog("rollback", page.t("Roll back", "回滚"), page.t(
                                 "No consumer will receive the message. Roll back only if the producer's local transaction has failed.",
                                 "消费者将不会收到该消息。请确认生产者的本地事务已经失败。",

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::Front;
 use crate::redirect::Redirects;
-use crate::transactions::LastTransaction;
+use crate::transactions::{AddedPartitions, LastTransaction};
 
 /// A request is held through an election even if it names a shorter timeout, as many do that do not mean it.
 const TIMEOUT_MS_MIN: u64 = 5_000;
@@ -34,6 +34,7 @@ pub(crate) struct ConnectionState {
     pub budget: ResponseBudget,
     pub redirects: Redirects,
     pub last_transaction: LastTransaction,
+    pub added_partitions: AddedPartitions,
 }
 
 impl ConnectionState {
@@ -42,6 +43,7 @@ impl ConnectionState {
             budget: edge.response_budget(),
             redirects: Redirects::default(),
             last_transaction: LastTransaction::default(),
+            added_partitions: AddedPartitions::default(),
         }
     }
 }

@@ -78,5 +78,5 @@ pub(crate) fn api_versions(error_code: ErrorCode) -> ApiVersionsResponse {
         let (min_version, max_version) = api.versions().into_inner();
         ApiVersion { api_key: *api as i16, min_version, max_version }
     });
-    ApiVersionsResponse { error_code, api_keys: api_keys.collect(), throttle_time_ms: 0 }
+    ApiVersionsResponse { error_code, api_keys: api_keys.collect(), ..Default::default() }
 }

@@ -3,13 +3,13 @@
 //! One investigation yields two forms. `ExplainMessage` gets a code with its parameters. `Why` gets sentences and
 //! named facts, which are released JSON values and therefore keep their wording.
 
-use ledgermq_admin::codes::MessageState;
+use ledgermq_admin::codes::{HELD_BACK_FACT, MessageState};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::{self, date_of};
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
-    DeliveryState, FoundRecord, MessageType, StoredMessage, TimerState, TopicId, TopicView,
+    DeliveryState, FoundRecord, MessageType, StoredMessage, TimerState, TopicId, TopicView, Visibility,
 };
 
 use super::coordinator::members;
@@ -131,7 +131,16 @@ impl Investigation<'_> {
         let is_removed = |(offset, _): (QueueOffset, _)| {
             state.queue_bounds(topic, queue).is_some_and(|bounds| offset.get() >= bounds.start)
         };
-        let (code, verdict) = if former.is_some_and(is_removed) {
+        let hidden = state.place_in_log(topic, queue, record.address());
+        let visibility = hidden.map(|(offset, _)| state.visibility(topic, queue, offset.get()));
+        let (code, verdict) = if visibility == Some(Visibility::Uncommitted) {
+            (
+                MessageState::TransactionOpen,
+                "its transaction is open: `ledgermq admin transaction list` shows it",
+            )
+        } else if visibility == Some(Visibility::Aborted) {
+            (MessageState::NotCommitted, "its transaction was aborted")
+        } else if former.is_some_and(is_removed) {
             (MessageState::Expired, "compaction removed it, because its key has a later message")
         } else if former.is_some() {
             (MessageState::Expired, "it expired")
@@ -152,6 +161,13 @@ impl Investigation<'_> {
     fn delivery(&mut self, topic: TopicId, queue: QueueId, offset: QueueOffset) -> Verdict {
         let (hosted, name) = (self.hosted, &self.request.consumer_group);
         let state = &hosted.state;
+        if let Visibility::HeldBack { by } = state.visibility(topic, queue, offset.get()) {
+            self.fact(HELD_BACK_FACT, by);
+            let verdict = format!(
+                "it waits behind the open transaction at offset {by}: `ledgermq admin transaction list` shows it"
+            );
+            return (MessageState::BehindTransaction, verdict);
+        }
         let Some(group) = state.consumer_group(name) else {
             return (MessageState::GroupUnknown, format!("consumer group {name} has never consumed here"));
         };

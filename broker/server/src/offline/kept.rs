@@ -8,6 +8,7 @@ use ledgermq_raft_store::io::{ReadOnlyDisk, RealDisk};
 use ledgermq_raft_store::offline::StoppedLog;
 use ledgermq_state::{
     BatchRecord, BrokerState, KeptFiles, KeptStore, OpenedBatch, Span, SpanContent, StoredMessage, TopicId,
+    Visibility,
 };
 use tempfile::TempDir;
 
@@ -62,7 +63,7 @@ pub(super) fn visit(
                         batch.insert((span.physical, BatchRecord::decode(&section.record(&span)?)?.open()?))
                     }
                 };
-                let is_aborted = state.is_aborted(topic, queue, span.first);
+                let is_aborted = state.visibility(topic, queue, span.first) == Visibility::Aborted;
                 let status = if is_aborted { Status::HalfRolledBack } else { Status::Stored };
                 let found = (span.first..span.end()).zip(span.position()..).map(|(offset, position)| {
                     let group = state.group_of_place(group, topic, queue, offset);

@@ -131,6 +131,7 @@ impl Applied {
             Command::ExtendTransaction(command) => Ok(coordinated(self.extend_transaction(command))),
             Command::AddTransactionOffsets(command) => Ok(coordinated(self.add_transaction_offsets(command))),
             Command::DecideTransaction(command) => Ok(coordinated(self.decide_transaction(&command))),
+            Command::EndEpoch(command) => Ok(coordinated(self.end_epoch(&command))),
             Command::TimeOutTransaction(of) => Ok(Answer::Coordinated(self.time_out_transaction(of.serial))),
             Command::CompleteTransaction(of) => Ok(Answer::Coordinated(self.complete_transaction(of.serial))),
             Command::BeginTransaction(command) => Ok(Answer::Participated(self.begin_transaction(command))),

@@ -286,6 +286,7 @@ commands! {
     243 CompleteTransaction(TransactionSerial) since PRODUCERS,
     244 BeginTransaction(BeginTransaction) since PRODUCERS,
     245 WriteMarkers(Marker) since PRODUCERS,
+    246 EndEpoch(DecideTransaction) since TRANSACTION_EPOCHS,
     247 BeginHistory(BeginHistory) since HISTORIES,
     248 FollowHistory(FollowHistory) since HISTORIES,
     180 ConfigureTopic(ConfigureTopic) since TOPIC_CONFIG,

@@ -48,6 +48,7 @@ pub struct AddTransactionOffsets {
     pub offsets: Vec<PartitionOffset>,
 }
 
+/// Also the body of `EndEpoch`, where the serial number 0 means whichever transaction the epoch has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecideTransaction {
     pub transactional_id: String,

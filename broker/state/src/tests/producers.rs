@@ -457,3 +457,30 @@ fn the_commands_keep_their_bytes() {
         assert_eq!(Command::decode(&encoded), Ok((UnixMillis(0), command)));
     }
 }
+
+#[test]
+fn a_producer_whose_epochs_run_out_gets_a_new_id_also_in_a_retry() {
+    let mut replica = Replica::in_memory();
+    let mut next = |command| match replica.propose(&command) {
+        Answer::Coordinated(CoordinatorOutcome::Initialized { producer, .. }) => producer,
+        other => panic!("{other:?}"),
+    };
+    let end = |producer| {
+        Command::EndEpoch(DecideTransaction {
+            transactional_id: "a".to_owned(),
+            producer,
+            serial: 0,
+            is_commit: false,
+        })
+    };
+    let first = next(Command::InitProducer(InitProducer {
+        transactional_id: "a".to_owned(),
+        timeout_ms: 1,
+        current: None,
+        nonce: 1,
+    }));
+    let last = (1..i16::MAX).fold(first, |producer, _| next(end(producer)));
+    let renewed = next(end(last));
+    assert_eq!((last.producer, renewed.epoch, next(end(last))), (first.producer, 0, renewed));
+    assert!(renewed.producer > first.producer);
+}

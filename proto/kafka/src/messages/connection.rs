@@ -14,6 +14,20 @@ structs! {
         error_code: ErrorCode;
         api_keys: Vec<ApiVersion>;
         throttle_time_ms: i32, in 1..;
+    } [
+        0 supported_features: Vec<SupportedFeature>, in 3..;
+        1 finalized_features_epoch: i64, in 3.., default -1;
+        2 finalized_features: Vec<FinalizedFeature>, in 3..;
+    ]
+    SupportedFeature {
+        name: String;
+        min_version: i16;
+        max_version: i16;
+    }
+    FinalizedFeature {
+        name: String;
+        max_version_level: i16;
+        min_version_level: i16;
     }
     ApiVersion {
         api_key: i16;

@@ -66,6 +66,8 @@ structs! {
     EndTxnResponse {
         throttle_time_ms: i32;
         error_code: ErrorCode;
+        producer_id: i64, in 5.., default -1;
+        producer_epoch: i16, in 5.., default -1;
     }
 }
 

@@ -144,8 +144,9 @@ impl Connection {
         match api {
             ApiKey::ApiVersions => {
                 self.session.set_software(&decode(&call, body)?);
-                self.respond(encode::<ApiVersionsRequest>(&call, &dispatch::api_versions(ErrorCode::NONE)))
-                    .await
+                let mut response = dispatch::api_versions(ErrorCode::NONE);
+                crate::transactions::offer_version_2(&call, &mut response).await;
+                self.respond(encode::<ApiVersionsRequest>(&call, &response)).await
             }
             ApiKey::SaslHandshake => {
                 let response = self.sasl.handshake(&call, &decode(&call, body)?);

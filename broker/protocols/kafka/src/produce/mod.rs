@@ -22,6 +22,7 @@ use crate::partitions::{Redirected, Topic};
 
 const RECORD_BATCHES_SINCE_VERSION: i16 = 3;
 const ZSTD_SINCE_VERSION: i16 = 7;
+const ADDS_PARTITIONS_SINCE_VERSION: i16 = 12;
 /// A batch with more content is validated on a blocking thread, and a request yields after this much.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;
 /// A compressed batch counts as this many times its size until it is decompressed, which also costs more per byte.
@@ -106,7 +107,7 @@ pub(crate) async fn prepare(call: &Call, request: ProduceRequest) -> Prepared {
     let mut checker = Checker {
         call,
         acks,
-        may_transact: transactional_id.is_some_and(|id| call.may(Intent::UseTransactionalId(&id))),
+        may_transact: transactional_id.as_ref().is_some_and(|id| call.may(Intent::UseTransactionalId(id))),
         born_host: call.context.peer.map(|peer| peer.to_string()).unwrap_or_default(),
         redirected: Redirected::default(),
         inline_bytes: 0,
@@ -131,6 +132,9 @@ pub(crate) async fn prepare(call: &Call, request: ProduceRequest) -> Prepared {
         }
         responses.push(TopicProduceResponse { name: data.name, partition_responses });
     }
+    if let Some(id) = transactional_id.filter(|_| call.version >= ADDS_PARTITIONS_SINCE_VERSION) {
+        add_to_transaction(call, &id, &mut batches, &mut responses).await;
+    }
     Prepared {
         context: call.context_for(timeout_ms),
         version: call.version,
@@ -138,6 +142,35 @@ pub(crate) async fn prepare(call: &Call, request: ProduceRequest) -> Prepared {
         is_answered: acks != 0,
         response: ProduceResponse { responses, throttle_time_ms: 0 },
         batches,
+    }
+}
+
+/// Rejects the transactional batches if their partitions cannot be added. A request has one producer; a leader rejects
+/// the batch of another one.
+async fn add_to_transaction(
+    call: &Call,
+    id: &str,
+    batches: &mut Vec<Accepted>,
+    responses: &mut [TopicProduceResponse],
+) {
+    let is_transactional = |of: &Accepted| of.batch.batch.header().is_transactional;
+    let Some(first) = batches.iter().find(|of| is_transactional(of)) else { return };
+    let producer = first.batch.batch.header().producer;
+    let partitions = batches
+        .iter()
+        .filter(|of| is_transactional(of))
+        .map(|of| {
+            let index = responses[of.position.0].partition_responses[of.position.1].index;
+            (of.batch.topic.clone(), index.cast_unsigned(), of.group.clone())
+        })
+        .collect();
+    if let Err(code) =
+        crate::transactions::add_produced(call, id, (producer.id, producer.epoch), partitions).await
+    {
+        for Accepted { position, .. } in batches.extract_if(.., |of| is_transactional(of)) {
+            let response = &mut responses[position.0].partition_responses[position.1];
+            *response = Rejection::from(code).into_response(response.index);
+        }
     }
 }
 

@@ -1,11 +1,12 @@
 //! The requests of idempotent and transactional producers.
 //!
-//! Up to version 3, EndTxn and TxnOffsetCommit do not say which transaction they mean, so a delayed one could affect
+//! Up to version 4, EndTxn and TxnOffsetCommit do not say which transaction they mean, so a delayed one could affect
 //! the producer's next transaction. The coordinator therefore gets them with a serial number: that of the
 //! transaction which the same connection extended last, or else the one that is current when the request arrives.
 
 mod describe;
 mod offsets;
+mod version_2;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,10 +29,14 @@ use parking_lot::Mutex;
 
 pub(crate) use self::describe::{describe_producers, describe_transactions, list_transactions};
 pub(crate) use self::offsets::txn_offset_commit;
+pub(crate) use self::version_2::{AddedPartitions, add_produced, offer_version_2};
 use crate::Call;
 
 /// A request is answered before its client gives up on it and retries elsewhere.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Of EndTxn and TxnOffsetCommit: the client uses [transaction version 2](version_2).
+const OWN_EPOCH_SINCE_VERSION: i16 = 5;
 
 /// The producer and serial number of the transaction that a connection extended last.
 #[derive(Debug, Default)]
@@ -157,12 +162,28 @@ pub(crate) async fn end_txn(call: &Call, request: EndTxnRequest) -> EndTxnRespon
         let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed: is_commit } = request;
         check_id(call, &transactional_id)?;
         let (producer, context) = (producer_of(producer_id, producer_epoch)?, call.context_within(TIMEOUT));
+        if call.version >= OWN_EPOCH_SINCE_VERSION {
+            let decide =
+                DecideTransaction { transactional_id, producer: Some(producer), serial: 0, is_commit };
+            return call
+                .edge()
+                .end_epoch(&context, decide)
+                .await
+                .map_err(|error| error_of(call, error, true));
+        }
         let serial = serial_of(call, &context, &transactional_id, producer).await?;
         let decide = DecideTransaction { transactional_id, producer: Some(producer), serial, is_commit };
         let decided = call.edge().decide_transaction(&context, decide).await;
-        decided.map_err(|error| error_of(call, error, call.version >= 2))
+        decided.map(|()| producer).map_err(|error| error_of(call, error, call.version >= 2))
     };
-    EndTxnResponse { throttle_time_ms: 0, error_code: ended.await.err().unwrap_or_default() }
+    match ended.await {
+        Ok(ProducerEpoch { producer, epoch }) => EndTxnResponse {
+            producer_id: producer.cast_signed(),
+            producer_epoch: epoch as i16,
+            ..Default::default()
+        },
+        Err(error_code) => EndTxnResponse { error_code, ..Default::default() },
+    }
 }
 
 /// The serial number of the transaction that a request of this producer means.

@@ -1,5 +1,7 @@
 //! TxnOffsetCommit: consumer offsets that take effect when their transaction commits.
 
+use std::collections::BTreeSet;
+
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::partition_groups::OFFSET_METADATA_BYTES_MAX;
 use ledgermq_edge::producers::AddTransactionOffsets;
@@ -10,7 +12,11 @@ use ledgermq_kafka::{
 };
 use ledgermq_proto::admin::PartitionOffset;
 
-use super::{TIMEOUT, check_group, check_id, error_of, find_topic, partition_of, producer_of, serial_of};
+use super::version_2::without_fenced;
+use super::{
+    OWN_EPOCH_SINCE_VERSION, TIMEOUT, check_group, check_id, error_of, extend, find_topic, partition_of,
+    producer_of, serial_of,
+};
 use crate::{Call, histories};
 
 pub(crate) async fn txn_offset_commit(
@@ -62,6 +68,11 @@ async fn add(
     offsets: Vec<PartitionOffset>,
 ) -> Result<(), ErrorCode> {
     let producer = producer_of(request.producer_id, request.producer_epoch)?;
+    if call.version >= OWN_EPOCH_SINCE_VERSION {
+        let begun =
+            extend(call, context, &request.transactional_id, Ok(producer), Vec::new(), BTreeSet::new());
+        begun.await.map_err(without_fenced)?;
+    }
     let add = AddTransactionOffsets {
         serial: serial_of(call, context, &request.transactional_id, producer).await?,
         transactional_id: request.transactional_id,

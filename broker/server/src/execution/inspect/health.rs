@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use ledgermq_admin::codes::Problem;
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::topic_config::perm;
 use ledgermq_proto::admin::{Finding, Inspected};
 use ledgermq_state::{ConsumerGroupId, TopicId};
@@ -14,6 +15,8 @@ use crate::execution::HostedGroup;
 const FINDINGS_MAX: usize = 1_000;
 /// A consumer group whose oldest message is younger keeps up, even if its lag has risen with the traffic.
 const LAG_AGE_MS_MIN: u64 = 60_000;
+/// Twice the timeout that producers ask for by default.
+const TRANSACTION_AGE_MS_MAX: u64 = 120_000;
 
 pub fn check(hosted: &HostedGroup) -> Inspected {
     let state = &hosted.state;
@@ -21,6 +24,14 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
     let mut findings = Vec::new();
     findings.extend(counted(Problem::TransactionsParked, state.parked_transactions() as u64));
     findings.extend(counted(Problem::TransactionConflicts, state.count_conflicts(|_| true) as u64));
+    let now = hosted.now();
+    let old = state.transactions_begun_before(UnixMillis(now.get().saturating_sub(TRANSACTION_AGE_MS_MAX)));
+    findings.extend(greatest(old.into_iter().map(|(detail, topic, started_at)| Finding {
+        topic,
+        detail,
+        count: now.saturating_ms_since(started_at),
+        ..Problem::TransactionLongOpen.finding()
+    })));
     if state.revoked_perm() & perm::WRITE != 0 {
         findings.push(Finding { group: hosted.name.to_string(), ..Problem::WritesDisabled.finding() });
     }

@@ -28,6 +28,7 @@ pub(super) async fn execute(hosted: &HostedGroup, request: &ProducerRequest) -> 
         ProducerRequest::Extend(extend) => Command::ExtendTransaction(wire::read_extend(extend)?),
         ProducerRequest::AddOffsets(add) => Command::AddTransactionOffsets(wire::read_add_offsets(add)?),
         ProducerRequest::Decide(decide) => Command::DecideTransaction(wire::read_decide(decide)?),
+        ProducerRequest::EndEpoch(decide) => Command::EndEpoch(wire::read_decide(decide)?),
         ProducerRequest::Complete(serial) => {
             Command::CompleteTransaction(TransactionSerial { serial: *serial })
         }
@@ -79,7 +80,7 @@ pub(super) fn name_of(request: &ProducerRequest) -> &'static str {
         ProducerRequest::Init(_) => "init_producer",
         ProducerRequest::Extend(_) => "extend_transaction",
         ProducerRequest::AddOffsets(_) => "add_transaction_offsets",
-        ProducerRequest::Decide(_) => "decide_transaction",
+        ProducerRequest::Decide(_) | ProducerRequest::EndEpoch(_) => "decide_transaction",
         ProducerRequest::Complete(_) => "complete_transaction",
         ProducerRequest::Open(_) => "open_transaction",
         ProducerRequest::WriteMarkers(_) => "write_markers",

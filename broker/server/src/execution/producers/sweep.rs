@@ -2,7 +2,7 @@
 //!
 //! | The leader's state has | Action |
 //! |---|---|
-//! | an open transaction beyond its timeout | abort it, and fence its producer |
+//! | an open transaction beyond its timeout | abort it, and end its producer's epoch |
 //! | a decision that has not completed | write the markers, and complete it |
 //! | a participation beyond its timeout | abort it if the coordinator does not know it |
 //!

@@ -16,7 +16,7 @@ use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::group_call::{Code, Delivered, Pulled, Refused};
 use ledgermq_records::record_key;
-use ledgermq_state::{FoundRecord, IndexEntry, StoredMessage, TopicView};
+use ledgermq_state::{FoundRecord, IndexEntry, StoredMessage, TopicView, Visibility};
 use tokio::time::Instant;
 
 use crate::execution::delivery::{Delivery, delivered};
@@ -142,12 +142,14 @@ impl<'a> Lookup<'a> {
                     self.pause().await?;
                     let found = self.messages_in(record)?.filter(|(queue, _)| undecided.contains(queue));
                     let Some((queue, addresses)) = found else { continue };
-                    let stable_end = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.stable_end);
-                    let place = addresses
-                        .iter()
-                        .find_map(|address| state.place_of_record(topic, queue, *address, None));
+                    let visibility = |offset: QueueOffset| state.visibility(topic, queue, offset.get());
+                    let place = addresses.iter().find_map(|address| {
+                        let is_open = |(offset, _): &(_, _)| visibility(*offset) == Visibility::Uncommitted;
+                        let visible = state.place_of_record(topic, queue, *address, None);
+                        visible.or_else(|| state.place_in_log(topic, queue, *address).filter(is_open))
+                    });
                     let Some((offset, entry)) = place else { continue };
-                    if offset.get() >= stable_end {
+                    if visibility(offset) != Visibility::Visible {
                         uncommitted.push(Candidate { queue, offset, entry });
                     } else if committed.get(&queue).is_none_or(|known| known.offset < offset) {
                         committed.insert(queue, Candidate { queue, offset, entry });
@@ -172,12 +174,12 @@ impl<'a> Lookup<'a> {
             loading.await;
             for record in records {
                 let Some((queue, addresses)) = self.messages_in(record)? else { continue };
-                let stable_end = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.stable_end);
+                let visibility = |offset: QueueOffset| state.visibility(topic, queue, offset.get());
                 let places = addresses
                     .iter()
                     .filter_map(|address| state.place_of_record(topic, queue, *address, None));
                 let mut places = places.map(|(offset, entry)| Candidate { queue, offset, entry });
-                let found = places.find(|found| found.offset.get() < stable_end);
+                let found = places.find(|found| visibility(found.offset) == Visibility::Visible);
                 if !is_relocated && (found.is_some() || state.has_left_place(topic, queue, record.physical)) {
                     return Ok(found);
                 }

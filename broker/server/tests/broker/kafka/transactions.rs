@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_kafka::*;
 use ledgermq_proto::rocketmq::{Code, Message, QueryOffsetPolicy};
-use ledgermq_records::{Codec, Producer};
+use ledgermq_records::{BatchBuilder, Codec, Producer};
+use serde_json::{Value, json};
 
 use super::client::{batch, fetch_request, produce_request, records_of, values};
 use super::groups::{GROUP, Member};
-use super::{Client, admin, number, start, start_with};
+use super::{Client, admin, number, start, start_with, web};
 use crate::support::client::{Pull, Receive};
 use crate::support::{self, PATIENCE, eventually};
 
@@ -17,7 +19,7 @@ const TOPIC: &str = "transfers";
 const PARTITIONS: [i32; 2] = [0, 7];
 
 /// The id and epoch of the transactional id `teller`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Teller(i64, i16);
 
 /// Repeats a request for as long as a client would.
@@ -58,6 +60,17 @@ impl Teller {
     }
 
     fn write(self, client: &mut Client, partition: i32, base_sequence: i32, value: &str) -> ErrorCode {
+        self.produce(client, 9, partition, base_sequence, value)
+    }
+
+    fn produce(
+        self,
+        client: &mut Client,
+        version: i16,
+        partition: i32,
+        base_sequence: i32,
+        value: &str,
+    ) -> ErrorCode {
         let producer = Producer { id: self.0, epoch: self.1, base_sequence };
         let bytes = batch(&[value], Codec::None).with_producer(producer, true).into_bytes();
         let request = ProduceRequest {
@@ -65,7 +78,7 @@ impl Teller {
             ..produce_request(TOPIC, &[(partition, bytes)])
         };
         eventually("a leader to produce to", || {
-            let code = client.call(9, &request).responses[0].partition_responses[0].error_code;
+            let code = client.call(version, &request).responses[0].partition_responses[0].error_code;
             (code != ErrorCode::NOT_LEADER_OR_FOLLOWER).then_some(code)
         })
     }
@@ -82,6 +95,36 @@ impl Teller {
         let request =
             EndTxnRequest { transactional_id, producer_id: self.0, producer_epoch: self.1, committed };
         client.call(version, &request).error_code
+    }
+
+    /// As a client of transaction version 2 writes, without adding the partitions.
+    fn write_both(self, client: &mut Client, sequence: i32, value: &str) -> [ErrorCode; 2] {
+        PARTITIONS.map(|partition| self.produce(client, 12, partition, sequence, value))
+    }
+
+    fn end_epoch(self, client: &mut Client, committed: bool) -> Result<Self, ErrorCode> {
+        let transactional_id = "teller".to_owned();
+        let response = client.call(
+            5,
+            &EndTxnRequest { transactional_id, producer_id: self.0, producer_epoch: self.1, committed },
+        );
+        match response.error_code {
+            ErrorCode::NONE => Ok(Self(response.producer_id, response.producer_epoch)),
+            code => Err(code),
+        }
+    }
+
+    fn commit_offset(self, client: &mut Client, committed_offset: i64) -> ErrorCode {
+        let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset, ..Default::default() }];
+        let request = TxnOffsetCommitRequest {
+            transactional_id: "teller".to_owned(),
+            group_id: GROUP.to_owned(),
+            producer_id: self.0,
+            producer_epoch: self.1,
+            topics: vec![TxnOffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }],
+            ..Default::default()
+        };
+        client.call(5, &request).topics[0].partitions[0].error_code
     }
 
     fn end(self, client: &mut Client, committed: bool) -> ErrorCode {
@@ -203,6 +246,84 @@ fn a_group_that_has_consumed_everything_but_the_markers_has_no_lag() {
     let path = format!("/v1/topics/{TOPIC}/groups/{GROUP}/backlog");
     for (partition, lag) in PARTITIONS.into_iter().zip([2, 0]) {
         assert_eq!(member.commit(TOPIC, partition, 1), ErrorCode::NONE);
-        assert_eq!(number(&admin(node, "GET", &path, &serde_json::Value::Null)["ready"]), lag);
+        assert_eq!(number(&admin(node, "GET", &path, &Value::Null)["ready"]), lag);
     }
+}
+
+#[test]
+fn with_its_own_epoch_no_late_request_reaches_the_next_transaction_and_a_timeout_fences_nobody() {
+    const STALE: ErrorCode = ErrorCode::INVALID_PRODUCER_EPOCH;
+    let cluster = start(1, 2);
+    let (old, new) = (&mut Client::of(&cluster.nodes[0]), &mut Client::of(&cluster.nodes[0]));
+    old.create(TOPIC);
+    let feature = old.call(3, &ApiVersionsRequest::default()).finalized_features.remove(0);
+    assert_eq!((feature.name.as_str(), feature.max_version_level), ("transaction.version", 2));
+    let unused = Teller::init(old, 600_000).unwrap();
+    let first = unused.end_epoch(new, false).unwrap();
+    assert_eq!(unused.write_both(old, 0, "late"), [STALE; 2]);
+    assert_eq!(first.write_both(old, 0, "aborted"), [ErrorCode::NONE; 2]);
+    let second = first.end_epoch(new, false).unwrap();
+    assert_eq!(first.end_epoch(new, false), Ok(second));
+    assert_eq!(second.commit_offset(new, 1), ErrorCode::NONE);
+    assert_eq!(second.write_both(new, 0, "committed"), [ErrorCode::NONE; 2]);
+    assert_eq!((first.write_both(old, 1, "late"), first.commit_offset(old, 9)), ([STALE; 2], STALE));
+    assert_eq!(first.end_epoch(old, false), Err(ErrorCode::PRODUCER_FENCED));
+    second.end_epoch(new, true).unwrap();
+    assert_eq!(committed(new), (4, "committed".to_owned()));
+    assert_eq!(Member::at(Client::of(&cluster.nodes[0])).committed(TOPIC, 0), 1);
+
+    let hasty = Teller::init(new, 1).unwrap();
+    eventually("the timeout", || (hasty.commit_offset(new, 2) == STALE).then_some(()));
+    assert_eq!(hasty.end_epoch(new, true), Err(ErrorCode::INVALID_TXN_STATE));
+    assert_eq!(hasty.end_epoch(new, false), Ok(Teller(hasty.0, hasty.1 + 1)));
+    Teller::init(old, 600_000).unwrap();
+    assert_eq!(hasty.end_epoch(new, false), Err(ErrorCode::PRODUCER_FENCED));
+}
+
+#[test]
+fn an_operator_sees_an_open_transaction_but_not_its_records_and_aborts_it() {
+    let cluster = start_with(1, |config| config.topics.default_queues = 1);
+    let node = &cluster.nodes[0];
+    let client = &mut Client::of(node);
+    client.create(TOPIC);
+    let teller = Teller::init(client, 600_000).unwrap();
+    let with_id = |id: &str| {
+        let mut builder = BatchBuilder::with_capacity(0);
+        builder.push(0, 1, None, Some(b"x"), [("rmq.id", Some(id.as_bytes()))].into_iter());
+        builder.finish(Codec::None).0
+    };
+    let open =
+        with_id("open").with_producer(Producer { id: teller.0, epoch: teller.1, base_sequence: 0 }, true);
+    client.call(
+        12,
+        &ProduceRequest {
+            transactional_id: Some("teller".to_owned()),
+            ..produce_request(TOPIC, &[(0, open.into_bytes())])
+        },
+    );
+    assert_eq!(client.append(TOPIC, 0, &with_id("behind")), 1);
+
+    let get = |path: &str| admin(node, "GET", path, &Value::Null);
+    let offset =
+        |id| get(&format!("/v1/topics/{TOPIC}/messages?message_id={id}"))["messages"][0]["offset"].take();
+    assert_eq!((offset("open"), number(&offset("behind"))), (Value::Null, 1));
+    let why = |id| {
+        get(&format!("/v1/topics/{TOPIC}/messages/{id}/explanation?consumer_group=billing"))["explanation"]
+            .take()
+    };
+    assert_eq!([&why("open")["code"], &why("behind")["code"]], ["transaction_open", "behind_transaction"]);
+    assert!(why("behind")["message"].to_string().contains("kafka:teller"));
+    let page = get("/v1/transactions?max=1");
+    assert_eq!([&page["transactions"][0]["message_id"], &page["next"]], ["transfers[0]", "kafka:teller"]);
+    assert_eq!(get("/v1/transactions?after=kafka:teller")["transactions"], json!([]));
+    assert!(web(node, "GET", "/transactions", &Value::Null).contains("kafka:teller"));
+    let old = |before| node.hosted().state().transactions_begun_before(UnixMillis(before)).len();
+    assert_eq!([old(1), old(u64::MAX)], [0, 1]);
+
+    admin(node, "POST", "/v1/transactions/kafka:teller/end", &json!({ "decision": "ROLLBACK" }));
+    assert_eq!(
+        (get("/v1/transactions")["transactions"].take(), why("open")["code"].take()),
+        (json!([]), json!("not_committed"))
+    );
+    assert_eq!(teller.end_epoch(client, true), Err(ErrorCode::INVALID_TXN_STATE));
 }

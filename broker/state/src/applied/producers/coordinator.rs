@@ -6,14 +6,16 @@
 //! | open | next epoch, aborts it | adds to it | decides it, if the serial number matches |
 //! | decided | next epoch | waits for its markers | succeeds if it has this outcome |
 //!
+//! `EndEpoch` decides the transaction and assigns the next epoch, so no late request of it reaches the next one.
+//!
 //! Producer ids, incarnations and serial numbers come from one counter that never falls behind the log time. A
 //! cluster that is restored from a backup therefore does not assign a number that the lost log had assigned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ledgermq_common::LogIndex;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::{LogIndex, features};
 
 use super::EXPIRED_PER_COMMAND_MAX;
 use crate::answer::Answer;
@@ -118,7 +120,8 @@ pub(crate) struct TransactionalId {
     pub(super) name: String,
     pub(super) producer: ProducerEpoch,
     incarnation: u64,
-    /// The nonce and the `current` of the last `InitProducer`, which identify its retries.
+    /// The nonce and the `current` of the last `InitProducer`, which identify its retries. After `EndEpoch` or a
+    /// timeout, 0 and the epoch that ended: its producer may still ask for the present one.
     init: Option<(u64, Option<ProducerEpoch>)>,
     pub(super) timeout_ms: u32,
     used_at: UnixMillis,
@@ -130,6 +133,13 @@ pub(crate) struct TransactionalId {
 }
 
 impl TransactionalId {
+    fn initialized(&self) -> CoordinatorOutcome {
+        CoordinatorOutcome::Initialized {
+            producer: self.producer,
+            previous: self.transaction.as_ref().and_then(Transaction::decided),
+        }
+    }
+
     /// Moves to the next epoch, and aborts an open transaction with markers that carry this epoch.
     fn fence(&mut self, now: UnixMillis) {
         self.producer.epoch = self.producer.epoch.saturating_add(1).min(EPOCH_MAX);
@@ -258,17 +268,16 @@ impl Applied {
             let producer = ProducerEpoch { producer: self.next_producer_number(), epoch: 0 };
             return Ok(CoordinatorOutcome::Initialized { producer, previous: None });
         }
-        let initialized = |id: &TransactionalId| CoordinatorOutcome::Initialized {
-            producer: id.producer,
-            previous: id.transaction.as_ref().and_then(Transaction::decided),
-        };
+
+        let keeps_epochs = self.feature_level() >= features::TRANSACTION_EPOCHS;
         let known = self.producers.coordinator.named(&name);
         if let Some((_, id)) = known {
             let is_retry = |(first_nonce, first_current): (u64, Option<ProducerEpoch>)| {
-                first_nonce == nonce || (current.is_some() && first_current == current)
+                (first_nonce == nonce && (nonce != 0 || !keeps_epochs))
+                    || (current.is_some() && first_current == current)
             };
             if id.init.is_some_and(is_retry) {
-                return Ok(initialized(id));
+                return Ok(id.initialized());
             }
             if current.is_some_and(|current| current != id.producer) {
                 return Err(ProducerRejection::Fenced);
@@ -287,7 +296,7 @@ impl Applied {
             }
             (id.name, id.incarnation, id.timeout_ms) = (name, number, timeout_ms);
             (id.init, id.started_at, id.last_outcome) = (Some((nonce, current)), None, None);
-            initialized(id)
+            id.initialized()
         }))
     }
 
@@ -381,10 +390,63 @@ impl Applied {
         }
     }
 
+    pub(crate) fn end_epoch(&mut self, command: &DecideTransaction) -> Outcome {
+        let DecideTransaction { producer, serial, is_commit, .. } = *command;
+        let (coordinator, name) = (&self.producers.coordinator, &command.transactional_id);
+        let repeat =
+            |id: &TransactionalId| match id.transaction.as_ref().map_or(id.last_outcome, |of| of.outcome) {
+                Some(outcome) if outcome == is_commit => Ok(id.initialized()),
+                Some(_) => Err(ProducerRejection::InvalidState),
+                None => Err(ProducerRejection::Fenced),
+            };
+        if let Some((_, id)) = coordinator.named(name).filter(|(_, id)| id.init == Some((0, Some(producer))))
+        {
+            return repeat(id);
+        }
+        let (key, id) = coordinator.owned(name, producer)?;
+        match &id.transaction {
+            current if serial != 0 && current.as_ref().map(|of| of.serial) != Some(serial) => {
+                Err(ProducerRejection::Superseded)
+            }
+            Some(current) if current.outcome.is_some_and(|outcome| outcome != is_commit) => {
+                Err(ProducerRejection::InvalidState)
+            }
+            None if is_commit => Err(ProducerRejection::InvalidState),
+            // An abort without a transaction fences the batch that would have begun it.
+            _ => Ok(self.begin_next_epoch(key, is_commit, TransactionalId::initialized)),
+        }
+    }
+
+    /// Decides the open transaction with markers that carry the next epoch, and keeps that epoch for the same producer.
+    fn begin_next_epoch(
+        &mut self,
+        key: u64,
+        is_commit: bool,
+        outcome: fn(&TransactionalId) -> CoordinatorOutcome,
+    ) -> CoordinatorOutcome {
+        let (number, now) = (self.next_producer_number(), self.scalars.now);
+        self.update_transactional_id(key, |id| {
+            let ended = id.producer;
+            id.fence(now);
+            id.init = Some((0, Some(ended)));
+            match &mut id.transaction {
+                Some(current) => current.outcome = Some(is_commit),
+                None => id.last_outcome = Some(is_commit),
+            }
+            if id.producer.epoch == EPOCH_MAX {
+                id.producer = ProducerEpoch { producer: number, epoch: 0 };
+            }
+            outcome(id)
+        })
+    }
+
     pub(crate) fn time_out_transaction(&mut self, serial: u64) -> CoordinatorOutcome {
         let now = self.scalars.now;
         match self.producers.coordinator.with_serial(serial) {
             Some((key, open)) if open.outcome.is_none() && open.due <= now => {
+                if self.feature_level() >= features::TRANSACTION_EPOCHS {
+                    return self.begin_next_epoch(key, false, markers_of);
+                }
                 self.update_transactional_id(key, |id| {
                     id.fence(now);
                     markers_of(id)

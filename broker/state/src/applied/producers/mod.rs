@@ -12,7 +12,7 @@
 //!
 //! 1. `ExtendTransaction` in the home records a participant.
 //! 2. `BeginTransaction` in that participant lets it store the producer's batches.
-//! 3. `DecideTransaction`, `TimeOutTransaction` or `InitProducer` in the home records the outcome.
+//! 3. `DecideTransaction`, `EndEpoch`, `TimeOutTransaction` or `InitProducer` in the home records the outcome.
 //! 4. `WriteMarkers` in each participant appends a marker to every queue that has a batch of the transaction.
 //! 5. `CompleteTransaction` in the home commits the transaction's consumer offsets, and allows the next one.
 

@@ -237,6 +237,20 @@ impl Applied {
             .map_or(range.max, |first| first.max(range.min).min(range.max))
     }
 
+    /// Whether an open transaction has written this offset.
+    pub(crate) fn is_uncommitted(&self, topic: TopicId, queue: u32, offset: u64) -> bool {
+        let participant = &self.producers.participant;
+        let mut open = participant
+            .open
+            .iter()
+            .filter_map(|(_, producer)| participant.producers.get(producer)?.queues.get(&(topic, queue)));
+        open.any(|ranges| {
+            ranges
+                .get(ranges.partition_point(|(_, end)| *end <= offset))
+                .is_some_and(|(start, _)| *start <= offset)
+        })
+    }
+
     /// The offsets of the aborted batches that overlap `from..to`, in ascending order.
     pub(crate) fn aborted_ranges(&self, topic: TopicId, queue: u32, from: u64, to: u64) -> Vec<Range<u64>> {
         self.aborted_after(topic, queue, from).take_while(|range| range.start < to).collect()

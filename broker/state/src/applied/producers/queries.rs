@@ -89,6 +89,17 @@ impl BrokerState {
         names.filter_map(|(_, key)| Some(coordinator.ids.get(key)?.view())).take(max).collect()
     }
 
+    /// The transactional id, first topic and start of each transaction that began before `before` and has not completed.
+    pub fn transactions_begun_before(&self, before: UnixMillis) -> Vec<(String, String, UnixMillis)> {
+        let coordinator = &self.applied_state().producers.coordinator;
+        let old = coordinator.due.iter().filter_map(|(_, key)| {
+            let id = coordinator.ids.get(key)?;
+            let started_at = id.started_at.filter(|at| *at < before)?;
+            Some((id.name.clone(), id.transaction.as_ref()?.partitions.keys().next()?.clone(), started_at))
+        });
+        old.collect()
+    }
+
     /// The serial number of the current transaction of a transactional id.
     pub fn transaction_serial(&self, name: &str) -> Option<u64> {
         Some(self.applied_state().producers.coordinator.named(name)?.1.transaction.as_ref()?.serial)
