@@ -1,7 +1,7 @@
 //! A whole batch: validating what a client sent, walking its records, and amending its header.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ledgermq_common::headers::{HEADERS_BYTES_MAX, HEADERS_MAX};
+use ledgermq_common::headers::HEADERS_BYTES_MAX;
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 
 use crate::header::check_checksum;
@@ -261,14 +261,21 @@ fn check_produced_record(index: u32, record: &Record<'_>) -> Result<(), BatchErr
     if record.offset_delta != index {
         return Err(BatchError::Record { index, reason: "its offset delta differs from its position" });
     }
-    let within = |unit, found, limit| {
-        if found > limit { Err(BatchError::RecordTooLarge { index, unit, found, limit }) } else { Ok(()) }
-    };
-    within("bytes in its value", record.value.map_or(0, <[u8]>::len), MESSAGE_BODY_BYTES_MAX)?;
-    within("headers", record.headers.len(), HEADERS_MAX)?;
+    // A message shows these as its own fields, which it cannot omit.
     if record.headers.encoded.len() > HEADERS_BYTES_MAX {
-        let bytes = record.headers.map(|(name, value)| name.len() + value.map_or(0, <[u8]>::len)).sum();
-        within("bytes in its headers", bytes, HEADERS_BYTES_MAX)?;
+        let (found, limit) = (record.mapped_bytes(), HEADERS_BYTES_MAX);
+        if found > limit {
+            return Err(BatchError::RecordTooLarge {
+                index,
+                unit: "bytes in its rmq.* headers",
+                found,
+                limit,
+            });
+        }
+    }
+    let (found, limit) = (record.value.map_or(0, <[u8]>::len), MESSAGE_BODY_BYTES_MAX);
+    if found > limit {
+        return Err(BatchError::RecordTooLarge { index, unit: "bytes in its value", found, limit });
     }
     Ok(())
 }

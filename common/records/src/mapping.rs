@@ -5,7 +5,7 @@
 //! | value | the body, or a null body | the body, without its gzip encoding |
 //! | key | a key if it is text, else Base64 in the property `kafka.key` | `kafka.key`, else the message group, else the keys joined by spaces |
 //! | timestamp | the born time | the born time |
-//! | headers | headers | the user properties, then the headers |
+//! | headers | headers, as many as a message may have | the user properties, then the headers |
 //! | headers `rmq.id`, `rmq.tag`, `rmq.trace_context` | the id, tag and trace context | the same |
 //! | header `rmq.keys` | the keys; a text key is then the message group | the keys, if the record's key is something else |
 
@@ -16,7 +16,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::headers::Header;
+use ledgermq_common::headers::{HEADERS_BYTES_MAX, HEADERS_MAX, Header, OMITTED_HEADERS_PROPERTY};
 use ledgermq_common::limits::{MESSAGE_GROUP_BYTES_MAX, MESSAGE_ID_BYTES_MAX, MESSAGE_PROPERTIES_BYTES_MAX};
 use ledgermq_common::message::{BodyEncoding, MessageProperties};
 
@@ -97,6 +97,15 @@ impl<'a> Record<'a> {
             .chain(joined.into_iter().flat_map(|keys| keys.split(' ')).filter(|key| !key.is_empty()))
     }
 
+    /// The length of the headers that become the tag, the keys and the trace context of a message.
+    pub(crate) fn mapped_bytes(&self) -> usize {
+        [names::TAG, names::KEYS, names::TRACE_CONTEXT]
+            .into_iter()
+            .filter_map(|name| self.text_header(name))
+            .map(str::len)
+            .sum()
+    }
+
     fn message_group(&self, origin: Origin) -> Option<&'a str> {
         match origin {
             Origin::Records => {
@@ -133,6 +142,7 @@ impl MessageParts {
             ..MessageProperties::default()
         };
         let id = record.id();
+        let (mut room, mut omitted) = (HEADERS_BYTES_MAX, 0_usize);
         for (name, value) in record.headers {
             let is_mapped = match name {
                 names::ID => id.is_some(),
@@ -144,16 +154,22 @@ impl MessageParts {
             if is_mapped {
                 continue;
             }
+            let bytes = name.len() + value.map_or(0, <[u8]>::len);
             match value
                 .filter(|_| origin != Origin::Records)
                 .and_then(|value| std::str::from_utf8(value).ok())
             {
                 Some(value) => drop(properties.user.insert(name.to_owned(), value.to_owned())),
+                None if bytes > room || properties.headers.len() >= HEADERS_MAX => omitted += 1,
                 None => {
+                    room -= bytes;
                     let value = value.map(|value| content.slice_ref(value));
                     properties.headers.push(Header { name: name.to_owned(), value });
                 }
             }
+        }
+        if omitted > 0 {
+            properties.user.insert(OMITTED_HEADERS_PROPERTY.to_owned(), omitted.to_string());
         }
         if let Some(key) = record.key.filter(|_| origin == Origin::Records && record.shown_key().is_none()) {
             let (name, value) = if key.len() <= SHOWN_KEY_BYTES_MAX {

@@ -234,8 +234,11 @@ fn records_beyond_the_limits_of_a_message_are_rejected() {
     for too_large in [
         record(None, Some(&long[..=MESSAGE_BODY_BYTES_MAX]), &[]),
         record(Some(&long), None, &[]),
-        record(None, None, &[("a", &long[..HEADERS_BYTES_MAX])]),
-        record(None, None, &vec![("", &b""[..]); 1025]),
+        record(
+            None,
+            None,
+            &["rmq.tag", "rmq.keys", "rmq.trace_context"].map(|name| (name, &[b'x'; 12_000][..])),
+        ),
     ] {
         assert!(matches!(fits(too_large), Err(BatchError::RecordTooLarge { index: 0, .. })));
     }
@@ -379,5 +382,20 @@ fn a_value_that_the_zstd_encoder_corrupts_is_not_lost() {
         let (batch, mut read) = (build(&sent, Codec::Zstd).0, Vec::new());
         batch.walk(|record| read.push(owned(record))).unwrap();
         assert!(read == sent && batch.bytes().len() < value.len(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_record_keeps_the_headers_that_its_message_omits() {
+    let long = vec![b'x'; 900_000];
+    for (headers, shown, omitted) in
+        [(vec![("trace", &long[..]), ("a", b"b")], 1, "1"), (vec![("", &b""[..]); 1025], 1024, "1025")]
+    {
+        let batch = build(&[record(None, None, &headers)], Codec::None).0;
+        assert!(validate(batch.clone()).is_ok());
+        let mut properties = batch.open().unwrap().message(0, Origin::Records).unwrap().properties;
+        assert_eq!(properties.headers.len(), shown);
+        properties.fold_headers();
+        assert_eq!(properties.user["ledgermq.omitted_headers"], omitted);
     }
 }

@@ -103,6 +103,9 @@ impl MessageProperties {
             }
         }
         if omitted > 0 {
+            // A record may have had more headers than its message.
+            let earlier = self.user.get(OMITTED_HEADERS_PROPERTY).and_then(|count| count.parse().ok());
+            let omitted = omitted.saturating_add(earlier.unwrap_or(0));
             self.user.insert(OMITTED_HEADERS_PROPERTY.to_owned(), omitted.to_string());
         }
         if std::mem::take(&mut self.is_body_null) {

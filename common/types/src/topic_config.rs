@@ -68,7 +68,7 @@ settings! {
     MAX_MESSAGE_BYTES: "max.message.bytes", Number(0, INT_MAX), "", Enforced(TOPIC_CONFIG),
         "The largest record batch that Kafka producers may send; by default the broker's limit.";
     MESSAGE_TIMESTAMP_TYPE: "message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]), "CreateTime",
-        Enforced(TOPIC_CONFIG), "Whether the records of Kafka producers keep their timestamps or get the broker's.";
+        Enforced(TOPIC_CONFIG), "Whether Kafka consumers see the timestamps of the producers or those of the broker.";
     COMPRESSION_TYPE: "compression.type", Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
         "producer", Stored, "Kafka's codec of a topic. Batches are stored as their producer compressed them.";
     GZIP_LEVEL: "compression.gzip.level", Number(-1, 9), "-1", Stored, "Kafka's gzip level.";
@@ -286,9 +286,14 @@ impl TopicConfig {
         !matches!(self.get(&CLEANUP_POLICY), Some("COMPACTION" | "compact"))
     }
 
+    /// Whether records have the broker's timestamps instead of their producers'.
+    pub fn has_log_append_time(&self) -> bool {
+        self.get(&MESSAGE_TIMESTAMP_TYPE) == Some("LogAppendTime")
+    }
+
     /// Whether a send of many messages may be stored as one batch record.
     pub fn takes_batch_records(&self) -> bool {
-        self.get(&BATCH_RECORDS) != Some("false")
+        self.get(&BATCH_RECORDS) != Some("false") && !self.has_log_append_time()
     }
 
     /// Returns the read queue count of a topic that has `stored` queues.

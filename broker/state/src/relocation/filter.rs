@@ -285,6 +285,8 @@ struct Output {
 struct Packing {
     queue: (TopicId, QueueId),
     kind: (Origin, Codec, Bytes),
+    /// The timestamp of all records, if it is the broker's.
+    appended_at: Option<i64>,
     base_offset: u64,
     builder: BatchBuilder,
     hashes: IndexHashes,
@@ -300,8 +302,10 @@ impl Output {
 
     fn pack(&mut self, of: &BatchRecord, offset: u64, stored_at: UnixMillis, record: &Record<'_>) {
         let codec = of.batch.header().codec;
+        let appended_at = of.batch.header().is_log_append_time.then_some(record.timestamp);
         let fits = |packing: &Packing| {
             (packing.kind.0, packing.kind.1, &packing.kind.2) == (of.origin, codec, &of.shared)
+                && packing.appended_at == appended_at
                 && i32::try_from(offset - packing.base_offset).is_ok()
                 && packing.builder.bytes() < PACKED_BYTES_MAX
                 && packing.parts.len() < PACKED_PARTS_MAX
@@ -313,6 +317,7 @@ impl Output {
         let packing = self.packing.get_or_insert_with(|| Packing {
             queue: (of.topic, of.queue),
             kind: (of.origin, codec, of.shared.clone()),
+            appended_at,
             base_offset: offset,
             builder: BatchBuilder::with_capacity(0),
             hashes: IndexHashes::default(),
@@ -337,6 +342,7 @@ impl Output {
         let Some(Packing {
             queue: (topic, queue),
             kind: (origin, codec, shared),
+            appended_at,
             base_offset,
             builder,
             hashes,
@@ -345,7 +351,10 @@ impl Output {
         else {
             return;
         };
-        let (batch, summary) = builder.finish(codec);
+        let (mut batch, summary) = builder.finish(codec);
+        if let Some(at) = appended_at {
+            batch = batch.with_log_append_time(at);
+        }
         let record = BatchRecord {
             topic,
             queue,

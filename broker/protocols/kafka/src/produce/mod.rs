@@ -5,7 +5,7 @@ mod append;
 mod pipeline;
 
 use ledgermq_common::GroupName;
-use ledgermq_common::topic_config::{MAX_MESSAGE_BYTES, MESSAGE_TIMESTAMP_TYPE};
+use ledgermq_common::topic_config::MAX_MESSAGE_BYTES;
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::record_batches::NewBatch;
 use ledgermq_edge::users::Intent;
@@ -224,7 +224,7 @@ impl Checker<'_> {
             self.redirected.check(call, partition.group).await?;
         }
         let mut log_append_time = -1;
-        if topic.config.get(&MESSAGE_TIMESTAMP_TYPE) == Some("LogAppendTime") {
+        if topic.config.has_log_append_time() {
             batch.verify_checksum()?;
             log_append_time = call.edge().now().get().cast_signed();
             batch = batch.with_log_append_time(log_append_time);

@@ -13,6 +13,8 @@
 
 use std::sync::Arc;
 
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::topic_config::TopicConfig;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::context::CallContext;
@@ -22,8 +24,8 @@ use ledgermq_edge::record_batches::{Bounds, Fetch, FetchQueue, FetchedBatch, Fet
 use ledgermq_records::{Batch, BatchBuilder, Codec, HEADER_BYTES};
 use ledgermq_state::{Isolation, Span, SpanContent, SpanMarker, TopicId, TopicView};
 
-use super::queue_bounds;
 use super::watchers::QueueWatch;
+use super::{queue_bounds, timestamp};
 use crate::execution::hosted_group::{Ended, HostedGroup};
 use crate::execution::long_poll::{self, LongPoll};
 use crate::execution::records::{read_batch, read_record};
@@ -41,6 +43,7 @@ const MARKER_BYTES: u32 = 78;
 struct Selection<'a> {
     topic: TopicId,
     bounds: Bounds,
+    config: TopicConfig,
     is_out_of_range: bool,
     /// The first span of each record.
     spans: Vec<Span>,
@@ -151,8 +154,13 @@ impl<'a> Fetching<'a> {
             let topic = topic.as_ref().map_err(Refused::clone)?;
             let bounds = queue_bounds(self.hosted, topic, queue.queue)?;
             let is_out_of_range = !(bounds.start..=bounds.end).contains(&queue.offset);
-            let mut selection =
-                Selection { topic: topic.id, bounds, is_out_of_range, ..Selection::default() };
+            let mut selection = Selection {
+                topic: topic.id,
+                config: topic.config.clone(),
+                bounds,
+                is_out_of_range,
+                ..Selection::default()
+            };
             let end = if self.request.read_committed { bounds.stable_end } else { bounds.end };
             if !is_out_of_range && queue.offset < end {
                 let waited = granted.take_if(|(of, _)| *of == index).map(|(_, grant)| grant);
@@ -218,8 +226,8 @@ impl<'a> Fetching<'a> {
         selection: Selection<'_>,
         total: &mut u64,
     ) -> Result<FetchedQueue, Refused> {
-        let Selection { topic, bounds, is_out_of_range, spans, gap, grant, .. } = selection;
-        let (budget, mut output) = (self.budget(queue, *total), Output::default());
+        let Selection { topic, config, bounds, is_out_of_range, spans, gap, grant, .. } = selection;
+        let (budget, mut output) = (self.budget(queue, *total), Output { config, ..Output::default() });
         for span in &spans {
             // The message of a reference, or a body without its encoding, is larger than its index entry says.
             if output.bytes() >= budget && *total + output.bytes() > 0 {
@@ -255,6 +263,9 @@ struct Output {
     amount: Amount,
     /// The batch that is being encoded from single records, with its base offset.
     singles: Option<(u64, BatchBuilder)>,
+    /// The timestamp of all records of that batch, if it is the broker's.
+    appended_at: Option<UnixMillis>,
+    config: TopicConfig,
 }
 
 impl Output {
@@ -286,9 +297,12 @@ impl Output {
         let is_full = |(base, builder): &(u64, BatchBuilder)| {
             builder.bytes() > ENCODED_BYTES_MAX || i32::try_from(span.first - base).is_err()
         };
-        if self.singles.as_ref().is_some_and(is_full) {
+        let timestamp = timestamp::of_single(&self.config, stored.born_at, span.stored_at);
+        let appended_at = self.config.has_log_append_time().then_some(timestamp);
+        if self.singles.as_ref().is_some_and(is_full) || self.appended_at != appended_at {
             self.finish_singles();
         }
+        self.appended_at = appended_at;
         let (base, builder) = self
             .singles
             .get_or_insert_with(|| (span.first, BatchBuilder::with_capacity(span.record_bytes as usize)));
@@ -296,7 +310,7 @@ impl Output {
         builder.push_message(
             delta,
             &stored.id,
-            stored.born_at,
+            timestamp,
             &stored.properties,
             stored.body_encoding,
             &stored.body,
@@ -306,7 +320,11 @@ impl Output {
 
     fn finish_singles(&mut self) {
         if let Some((base_offset, builder)) = self.singles.take() {
-            self.push(base_offset, builder.finish(Codec::None).0);
+            let mut batch = builder.finish(Codec::None).0;
+            if let Some(at) = self.appended_at {
+                batch = batch.with_log_append_time(at.get().cast_signed());
+            }
+            self.push(base_offset, batch);
         }
     }
 

@@ -13,6 +13,7 @@ mod fetch;
 mod latest;
 pub(super) mod opened;
 mod seek;
+mod timestamp;
 pub(super) mod watchers;
 
 use ledgermq_common::{QueueId, QueueOffset};

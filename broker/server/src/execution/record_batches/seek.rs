@@ -2,18 +2,19 @@
 //!
 //! The index has the greatest timestamp of each batch, so only a batch that reaches the time is opened. For a single
 //! record it has the store time: the search begins at the first one that was stored at that time, and goes forward
-//! to the first one that was born then.
+//! to the first one whose [timestamp] reaches it.
 
 use std::ops::Range;
 
 use ledgermq_common::ids::leader_epoch;
+use ledgermq_common::topic_config::TopicConfig;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::group_call::Refused;
 use ledgermq_edge::record_batches::{Position, Seek, SeekTarget};
 use ledgermq_state::{Span, SpanContent, TopicId};
 
-use super::queue_bounds;
+use super::{queue_bounds, timestamp};
 use crate::execution::hosted_group::HostedGroup;
 use crate::execution::records::{open_batch, read_record};
 
@@ -41,7 +42,10 @@ fn position(hosted: &HostedGroup, seek: &Seek, read_committed: bool) -> Result<P
         hosted.state.topic(seek.topic.as_str()).ok_or_else(|| topic_not_found(seek.topic.as_str()))?;
     let bounds = queue_bounds(hosted, &topic, seek.queue)?;
     let end = if read_committed { bounds.stable_end } else { bounds.end };
-    let (queue, offsets) = (Queue { hosted, topic: topic.id, id: seek.queue }, bounds.start.get()..end.get());
+    let (queue, offsets) = (
+        Queue { hosted, topic: topic.id, config: &topic.config, id: seek.queue },
+        bounds.start.get()..end.get(),
+    );
     let found = match seek.target {
         SeekTarget::Start => return Ok(Position { bounds, offset: Some(bounds.start), timestamp: None }),
         SeekTarget::End => return Ok(Position { bounds, offset: Some(end), timestamp: None }),
@@ -59,6 +63,7 @@ fn position(hosted: &HostedGroup, seek: &Seek, read_committed: bool) -> Result<P
 struct Queue<'a> {
     hosted: &'a HostedGroup,
     topic: TopicId,
+    config: &'a TopicConfig,
     id: QueueId,
 }
 
@@ -97,7 +102,8 @@ impl Queue<'_> {
         let Some((_, first)) = span.entries().next() else { return Ok(Vec::new()) };
         if span.content == SpanContent::Single {
             let stored = read_record(self.hosted, first)?;
-            return Ok(Vec::from_iter(stored.map(|stored| (span.first, stored.born_at.get().cast_signed()))));
+            let at = stored.map(|stored| timestamp::of_single(self.config, stored.born_at, span.stored_at));
+            return Ok(Vec::from_iter(at.map(|at| (span.first, at.get().cast_signed()))));
         }
         let Some(batch) = open_batch(self.hosted, span.physical, span.record_bytes)? else {
             return Ok(Vec::new());
