@@ -66,6 +66,7 @@ codes! {
     MessagesHidden "messages_hidden",
     FiltersDiffer "filters_differ",
     DeadLetters "dead_letters",
+    SettingInactive "setting_inactive",
     UpgradePending "upgrade_pending",
     GroupStandby "group_standby",
     SingleReplica "single_replica",
@@ -149,9 +150,11 @@ impl Problem {
             | Self::DiskFull
             | Self::LogDiverged
             | Self::HistoryConflict => Severity::Critical,
-            Self::DeadLetters | Self::UpgradePending | Self::GroupStandby | Self::SingleReplica => {
-                Severity::Notice
-            }
+            Self::DeadLetters
+            | Self::SettingInactive
+            | Self::UpgradePending
+            | Self::GroupStandby
+            | Self::SingleReplica => Severity::Notice,
             _ => Severity::Warning,
         };
         Finding { severity: severity.into(), code: self.code().to_owned(), ..Finding::default() }

@@ -9,8 +9,8 @@
 
 use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{
-    Effect, LITE_EXPIRATION, MESSAGE_TYPE, PERM, READ_QUEUES, RETENTION_MS, Setting, TopicConfig, Values,
-    WRITE_QUEUES, message_type,
+    Effect, LITE_EXPIRATION, MESSAGE_TYPE, PERM, READ_QUEUES, RETENTION_BYTES, RETENTION_BYTES_ACTIVE,
+    RETENTION_MS, RETENTION_WEEK, Setting, TopicConfig, Values, WRITE_QUEUES, message_type,
 };
 use ledgermq_common::{GroupName, TopicName, features};
 use ledgermq_edge::group_call::TopicDescription;
@@ -236,7 +236,14 @@ pub async fn copy(cluster: &Cluster, model: &TopicDescription, group: &GroupName
         return Ok(());
     }
     let config = config.with([READ_QUEUES.to(model.read_queues()), WRITE_QUEUES.to(model.write_queues())]);
-    change_in(cluster, group, &model.name, config.values(), false).await
+    let mut settings = config.values();
+    if !cluster.edge().all_know(cluster.context(), group, features::PARTITION_RETENTION).await? {
+        settings.retain(|key, _| ![RETENTION_BYTES_ACTIVE.key, RETENTION_WEEK.key].contains(&key.as_str()));
+    } else if config.get(&RETENTION_BYTES).is_some() {
+        // A copy does not count as setting the limit again.
+        settings.entry(RETENTION_BYTES_ACTIVE.key.to_owned()).or_default();
+    }
+    change_in(cluster, group, &model.name, settings, false).await
 }
 
 fn level_too_low(group: &GroupName) -> Error {

@@ -2,6 +2,7 @@
 
 use ledgermq_common::delay_levels::{self, DelayLevels};
 use ledgermq_common::limits;
+use ledgermq_common::topic_config::RETENTION_S_DEFAULT;
 use ledgermq_edge::validate::{DELIVERY_DELAY_MS_DEFAULT, DELIVERY_DELAY_MS_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,7 @@ impl Default for TopicsSection {
             default_queues: 8,
             delay_max_s: DELIVERY_DELAY_MS_DEFAULT / 1000,
             delay_levels: delay_levels::DEFAULT.to_owned(),
-            retention_s: 72 * 3600,
+            retention_s: RETENTION_S_DEFAULT,
             retention_bytes: 0,
             retention_check_ms: 10_000,
             subscription_lapse_ms: limits::CLIENT_EXPIRY_MS,

@@ -152,6 +152,10 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::DeadLetters => {
             texts!("消费者组 {consumer_group} 有 {n} 条死信消息。", "请查明原因，修复后重新投递。")
         }
+        Problem::SettingInactive => texts!(
+            "主题 {topic} 的 {detail} 设置于该功能生效之前，目前未启用。",
+            "如需按它删除消息，请在特性级别 4 下执行 `ledgermq admin topic set {topic_word} {detail}`。"
+        ),
         Problem::UpgradePending => texts!(
             "Broker 组 {group} 的所有成员都已支持特性级别 {count}，但尚未启用。",
             "确认不再需要降级后，执行 `ledgermq admin cluster upgrade {group}`。"

@@ -40,7 +40,7 @@
 //! | `group_mode` | whether a consumer group consumes by leases or by offsets |
 //! | `planner`, `lite` | which messages a receive is to lease |
 //! | `heard` | which members and locks of consumer groups are alive, and what to propose when that changes |
-//! | `retention` | what goes, what is carried, what pins the log |
+//! | `retention`, `queue_sizes` | what goes, what is carried, what pins the log |
 //! | `relocation` | which queues are compacted or leave their segments, and the work that does it |
 //! | `kept` | the files of the messages that outlive their segments |
 //! | `queue_reads`, `opened_batch` | reading a queue, and the messages of a batch record |
@@ -87,6 +87,7 @@ mod persistence;
 mod planner;
 mod questions;
 mod queue_reads;
+mod queue_sizes;
 mod records;
 mod relocation;
 mod retention;
@@ -212,6 +213,7 @@ pub use questions::{
     ConsumerGroupView, HandleRefusal, HandleTarget, Lag, RenewableLease, RepeatedDelivery, TopicView,
 };
 pub use queue_reads::{Isolation, QueueBounds, QueueRead, Visibility};
+pub use queue_sizes::QueueSizes;
 pub use relocation::{
     Planning, RelocationError, RelocationLimits, RelocationStep, Relocator, SealError, SealLimits, SealStep,
     Sealer,

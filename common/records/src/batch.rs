@@ -156,6 +156,17 @@ impl Batch {
         self.amended(|header| (header.producer, header.is_transactional) = (producer, is_transactional))
     }
 
+    /// Returns a copy of a validated batch with another codec.
+    pub fn recompressed(&self, mut codec: Codec) -> Result<Self, BatchError> {
+        let (content, mut bytes) = (self.content()?, vec![0; HEADER_BYTES]);
+        if codec == Codec::None {
+            bytes.extend_from_slice(&content);
+        } else {
+            codec = codec.compress_verified(&content, &mut bytes);
+        }
+        Ok(Self::sealed(BatchHeader { codec, bytes: bytes.len(), ..self.header }, bytes))
+    }
+
     fn amended(&self, amend: impl FnOnce(&mut BatchHeader)) -> Self {
         let mut header = self.header;
         amend(&mut header);

@@ -127,6 +127,10 @@ pub const HISTORIES: FeatureLevel = FeatureLevel::new(4);
 /// (`broker/state/src/applied/producers/coordinator.rs`).
 pub const TRANSACTION_EPOCHS: FeatureLevel = FeatureLevel::new(4);
 
+/// `retention.bytes` takes effect when it is set, and a topic that is created by its partitions has a default retention
+/// of a week (`common/types/src/topic_config.rs`).
+pub const PARTITION_RETENTION: FeatureLevel = FeatureLevel::new(4);
+
 /// Quota rules (`broker/state/src/applied/quotas.rs`).
 pub const QUOTAS: FeatureLevel = FeatureLevel::new(3);
 

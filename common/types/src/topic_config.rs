@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::FeatureLevel;
-use crate::features::{COMPACTION, RECORD_BATCHES, TOPIC_CONFIG};
+use crate::features::{COMPACTION, PARTITION_RETENTION, RECORD_BATCHES, TOPIC_CONFIG};
 use crate::limits::{RETENTION_S_MAX, TOPIC_QUEUES_MAX};
 use crate::message::MessageType;
 use crate::names::excerpt;
@@ -70,7 +70,8 @@ settings! {
     MESSAGE_TIMESTAMP_TYPE: "message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]), "CreateTime",
         Enforced(TOPIC_CONFIG), "Whether Kafka consumers see the timestamps of the producers or those of the broker.";
     COMPRESSION_TYPE: "compression.type", Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        "producer", Stored, "Kafka's codec of a topic. Batches are stored as their producer compressed them.";
+        "producer",
+        Enforced(TOPIC_CONFIG), "The codec with which the batches of Kafka producers are stored.";
     GZIP_LEVEL: "compression.gzip.level", Number(-1, 9), "-1", Stored, "Kafka's gzip level.";
     LZ4_LEVEL: "compression.lz4.level", Number(1, 17), "9", Stored, "Kafka's lz4 level.";
     ZSTD_LEVEL: "compression.zstd.level", Number(-131_072, 22), "3", Stored, "Kafka's zstd level.";
@@ -88,21 +89,36 @@ settings! {
         "Kafka's local retention with tiered storage, by size.";
     LOCAL_RETENTION_MS: "local.retention.ms", Number(-2, i64::MAX), "-2", Stored,
         "Kafka's local retention with tiered storage, by time.";
-    TIMESTAMP_AFTER_MAX_MS: "message.timestamp.after.max.ms", Number(0, i64::MAX), "9223372036854775807", Stored,
-        "Kafka's limit on timestamps in the future. Every timestamp is accepted.";
-    TIMESTAMP_BEFORE_MAX_MS: "message.timestamp.before.max.ms", Number(0, i64::MAX), "9223372036854775807", Stored,
-        "Kafka's limit on timestamps in the past. Every timestamp is accepted.";
-    MIN_CLEANABLE_DIRTY_RATIO: "min.cleanable.dirty.ratio", Ratio, "0.5", Stored,
-        "Kafka's share of a partition that must be uncompacted before it is compacted.";
-    MIN_INSYNC_REPLICAS: "min.insync.replicas", Number(1, INT_MAX), "1", Stored,
-        "Kafka's replicas that must have a message. An acknowledgement always needs a majority.";
+    TIMESTAMP_AFTER_MAX_MS: "message.timestamp.after.max.ms", Number(0, i64::MAX), "9223372036854775807", Enforced(TOPIC_CONFIG),
+        "How far the timestamp of a Kafka producer may be ahead of the broker's clock.";
+    TIMESTAMP_BEFORE_MAX_MS: "message.timestamp.before.max.ms", Number(0, i64::MAX), "9223372036854775807", Enforced(TOPIC_CONFIG),
+        "How far the timestamp of a Kafka producer may be behind the broker's clock.";
+    MIN_CLEANABLE_DIRTY_RATIO: "min.cleanable.dirty.ratio", Ratio, "0.33", Enforced(COMPACTION),
+        "The share of a queue that must be uncompacted before it is compacted.";
+    MIN_INSYNC_REPLICAS: "min.insync.replicas", Number(1, INT_MAX), "1", Enforced(TOPIC_CONFIG),
+        "The replicas that must be reachable for a Kafka write with acks=all. It always needs a majority.";
     PREALLOCATE: "preallocate", BOOLEAN, "false", Stored, "Kafka's preallocation of segments.";
     REMOTE_STORAGE_ENABLE: "remote.storage.enable", Choice(&["false"]), "false", Stored,
         "Kafka's tiered storage, which is not supported.";
-    RETENTION_BYTES: "retention.bytes", Number(i64::MIN, i64::MAX), "-1", Stored,
-        "Kafka's size limit of a partition. Only the size of a broker group's whole log can be limited.";
+    RETENTION_BYTES: "retention.bytes", Number(i64::MIN, i64::MAX), "-1", Enforced(TOPIC_CONFIG),
+        "The oldest segment.bytes of a queue are deleted whenever this many bytes follow them; negative means never.";
+    RETENTION_BYTES_ACTIVE: "retention.bytes.active", BOOLEAN, "false", Enforced(PARTITION_RETENTION),
+        "Whether retention.bytes has an effect. Setting that turns this on; earlier releases only stored it.";
+    RETENTION_WEEK: "retention.week", BOOLEAN, "false", Enforced(PARTITION_RETENTION),
+        "Whether a topics.retention_s of 72 hours means 168 for this topic. It is on if a Kafka client created it.";
+    REMOTE_COPY_DISABLE: "remote.log.copy.disable", BOOLEAN, "false", Stored, "Kafka's pause of tiered storage.";
+    REMOTE_DELETE_ON_DISABLE: "remote.log.delete.on.disable", BOOLEAN, "false", Stored,
+        "Kafka's deletion of tiered data when tiered storage is turned off.";
+    REMOTE_COPY_LAG_MS: "remote.copy.lag.ms", Number(-1, i64::MAX), "0", Stored,
+        "Kafka's delay of tiered storage, by time.";
+    REMOTE_COPY_LAG_BYTES: "remote.copy.lag.bytes", Number(-1, i64::MAX), "-1", Stored,
+        "Kafka's delay of tiered storage, by size.";
+    MAX_DECOMPRESSED_BYTES: "max.decompressed.message.bytes", Number(1, INT_MAX), "2147483639", Enforced(TOPIC_CONFIG),
+        "The largest key, value and headers of a record in a compressed batch of a Kafka producer.";
+    DEAD_LETTER_GROUP_ENABLE: "errors.deadletterqueue.group.enable", BOOLEAN, "false", Stored,
+        "Kafka's use of the topic for the dead letters of share groups, which are not supported.";
     SEGMENT_BYTES: "segment.bytes", Number(14, INT_MAX), "1073741824", Enforced(COMPACTION),
-        "Compaction spares at most this many of the newest bytes of a queue.";
+        "Compaction spares at most this many of the newest bytes of a queue. Also the step of retention.bytes.";
     SEGMENT_INDEX_BYTES: "segment.index.bytes", Number(4, INT_MAX), "10485760", Stored, "Kafka's index size.";
     SEGMENT_JITTER_MS: "segment.jitter.ms", Number(0, i64::MAX), "0", Stored, "Kafka's jitter of segment.ms.";
     SEGMENT_MS: "segment.ms", Number(1, i64::MAX), "604800000", Enforced(COMPACTION),
@@ -110,6 +126,10 @@ settings! {
     UNCLEAN_LEADER_ELECTION: "unclean.leader.election.enable", BOOLEAN, "false", Stored,
         "Kafka's election of a replica that lacks messages. Such a replica is never elected.";
 }
+
+/// The default of `topics.retention_s`, which is RocketMQ's.
+pub const RETENTION_S_DEFAULT: u64 = 72 * 3_600;
+const WEEK_MS: u64 = 168 * 3_600_000;
 
 /// The bits of [`PERM`].
 pub mod perm {
@@ -289,6 +309,19 @@ impl TopicConfig {
     /// Whether records have the broker's timestamps instead of their producers'.
     pub fn has_log_append_time(&self) -> bool {
         self.get(&MESSAGE_TIMESTAMP_TYPE) == Some("LogAppendTime")
+    }
+
+    /// The retention that applies without `retention.ms`, given the broker's.
+    pub fn default_retention_ms(&self, of_broker: u64) -> u64 {
+        let is_week = of_broker == RETENTION_S_DEFAULT * 1_000 && self.get(&RETENTION_WEEK) == Some("true");
+        if is_week { WEEK_MS } else { of_broker }
+    }
+
+    /// The `retention.bytes` of a topic whose messages expire, if it is active or inactive as asked.
+    pub fn retention_bytes(&self, is_active: bool) -> Option<u64> {
+        let applies =
+            self.deletes_by_age() && (self.get(&RETENTION_BYTES_ACTIVE) == Some("true")) == is_active;
+        self.number(&RETENTION_BYTES).filter(|_| applies)
     }
 
     /// Whether a send of many messages may be stored as one batch record.

@@ -164,6 +164,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             format!("Consumer group {consumer_group} has {}.", counted("dead letter")),
             format!("Inspect them with `ledgermq admin dlq list {group_argument}`, and redrive them after the fix."),
         ),
+        Problem::SettingInactive => (
+            format!("Topic {topic} has {detail}, which was set while it had no effect, and stays inactive."),
+            format!("To have it delete messages, run `ledgermq admin topic set {topic_argument} {detail}` at feature level 4."),
+        ),
         Problem::UpgradePending => (
             format!("All members of broker group {group} support feature level {count}, which is not enabled yet."),
             format!("When you no longer need to downgrade, run `ledgermq admin cluster upgrade {group}`."),

@@ -77,7 +77,7 @@ pub(super) struct Usage {
 #[derive(Debug, Default)]
 struct InFlight(AtomicU64);
 
-struct Reserved<'a>(&'a InFlight);
+pub(super) struct Reserved<'a>(&'a InFlight);
 
 impl InFlight {
     fn reserve(&self, existing: impl FnOnce() -> usize, max: u64) -> Option<Reserved<'_>> {
@@ -100,12 +100,8 @@ impl HostedGroup {
         self.create_topic(name, TopicSettings::normal(queues)).await.map(|_| ())
     }
 
-    /// Whether a client could create one more topic now.
-    pub(super) fn check_room_for_topic(&self, name: &TopicName) -> Result<(), Refused> {
-        self.reserve_topic(name).map(drop)
-    }
-
-    fn reserve_topic(&self, name: &TopicName) -> Result<Reserved<'_>, Refused> {
+    /// Room for one more topic that a client creates.
+    pub(super) fn reserve_topic(&self, name: &TopicName) -> Result<Reserved<'_>, Refused> {
         let max = self.settings.auto_creation.topics_max;
         self.usage.new_topics.reserve(|| self.state.topic_count(), max).ok_or_else(|| {
             let message = format!(

@@ -3,7 +3,7 @@
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
-use ledgermq_common::topic_config::{MESSAGE_TYPE, READ_QUEUES, WRITE_QUEUES};
+use ledgermq_common::topic_config::{MESSAGE_TYPE, READ_QUEUES, RETENTION_WEEK, WRITE_QUEUES};
 use ledgermq_common::{LogIndex, QueueId, TopicName, features};
 use ledgermq_edge::codes::topic_not_found;
 use ledgermq_edge::group_call::{Code, Refused};
@@ -136,13 +136,15 @@ async fn create_part(hosted: &HostedGroup, create: &CreatePart) -> Result<(), En
     if hosted.state.topic(name.as_str()).is_some() {
         return Ok(());
     }
-    match (create.is_automatic, create.dry_run) {
-        (true, true) => return Ok(hosted.check_room_for_topic(&name)?),
-        (true, false) => return hosted.topic_or_create(&name, Some(queues)).await.map(drop),
-        (false, true) => return Ok(()),
-        (false, false) => {}
+    let mut config = topic_config::activated(hosted, create.settings.clone());
+    if hosted.state.feature_level() >= features::PARTITION_RETENTION {
+        config.extend([RETENTION_WEEK.to(true)]);
     }
-    let (settings, config) = (TopicSettings::normal(queues), create.settings.clone());
+    let _reserved = create.is_automatic.then(|| hosted.reserve_topic(&name)).transpose()?;
+    if create.dry_run {
+        return Ok(());
+    }
+    let settings = TopicSettings::normal(queues);
     let command =
         Command::CreateConfiguredTopic(CreateConfiguredTopic { name: name.to_string(), settings, config });
     match hosted.propose(command.encode(hosted.now())).await? {

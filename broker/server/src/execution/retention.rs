@@ -23,7 +23,8 @@ use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_edge::group_call::NotExecuted;
 use ledgermq_state::{
-    Answer, BrokerState, CarryPlan, Command, LogPins, Owed, Pinned, ReleaseLog, TopicId, encode_carried,
+    Answer, BrokerState, CarryPlan, Command, LogPins, Owed, Pinned, QueueSizes, ReleaseLog, TopicId,
+    encode_carried,
 };
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -79,6 +80,7 @@ pub async fn keep_retention(hosted: Weak<HostedGroup>) {
 async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
     let mut ticks = tokio::time::interval(every.min(FULL_DISK_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut sizes = QueueSizes::default();
     let (mut next_look, mut next_sweep) = (Instant::now(), Instant::now());
     loop {
         let now = ticks.tick().await;
@@ -91,7 +93,7 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
             continue;
         }
         next_look = now + every;
-        if let Err(ended) = look_once(&hosted).await {
+        if let Err(ended) = look_once(&hosted, &mut sizes).await {
             tracing::debug!(group = %hosted.name(), ?ended, "a retention pass failed; will retry");
         }
         if let Err(ended) = expire_idle_groups(&hosted).await {
@@ -100,12 +102,18 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
     }
 }
 
-async fn look_once(hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
+async fn look_once(hosted: &Arc<HostedGroup>, sizes: &mut QueueSizes) -> Result<(), Ended> {
     let settings = hosted.settings.retention;
     let now = hosted.now();
     let log_bytes_max = super::size_limit::retained_bytes(hosted).await?;
-    let plans =
-        look_at(hosted, move |state| state.expiry_plan(now, settings.retention_ms, log_bytes_max)).await?;
+    let mut measured = std::mem::take(sizes);
+    let plan = move |state: &BrokerState| {
+        let mut plans = state.expiry_plan(now, settings.retention_ms, log_bytes_max);
+        plans.extend(state.queue_size_plan(&mut measured, now, settings.retention_ms));
+        (plans, measured)
+    };
+    let plans;
+    (plans, *sizes) = look_at(hosted, plan).await?;
     for plan in plans.into_iter().chain(super::size_limit::expire_kept(hosted, log_bytes_max).await?) {
         let topic = plan.topic;
         match hosted.propose_on_full_disk(Command::ExpireMessages(plan).encode(now)).await? {

@@ -11,8 +11,8 @@
 //! and its sends must not fail meanwhile.
 
 use ledgermq_common::topic_config::{
-    Effect, MESSAGE_TYPE, READ_QUEUES, RETENTION_MS, TopicConfig, Values, WRITE_QUEUES, message_type, perm,
-    validate,
+    Effect, MESSAGE_TYPE, READ_QUEUES, RETENTION_BYTES, RETENTION_BYTES_ACTIVE, RETENTION_MS, TopicConfig,
+    Values, WRITE_QUEUES, message_type, perm, validate,
 };
 use ledgermq_common::{FeatureLevel, QueueId, features};
 use ledgermq_edge::codes::topic_not_found;
@@ -81,14 +81,14 @@ pub(super) async fn change(hosted: &HostedGroup, change: &wire::ChangeTopicConfi
     super::offsets::barrier(hosted).await?;
     let topic = hosted.state.topic(&change.topic).ok_or_else(|| topic_not_found(&change.topic))?;
     let before = hosted.state.full_topic_config(topic.id);
-    let (settings, changes) = plan(hosted, &topic, change.settings.clone())?;
+    let (settings, changes) = plan(hosted, &topic, activated(hosted, change.settings.clone()))?;
     if change.dry_run || (settings == topic.settings && before.with(changes.clone()) == before) {
         return Ok(());
     }
     let command = Command::ConfigureTopic(ConfigureTopic { topic: topic.id, settings, changes });
     let command = command.encode(hosted.now());
     // A shorter retention is how an operator frees a full disk.
-    let answer = match change.settings.contains_key(RETENTION_MS.key) {
+    let answer = match [RETENTION_MS, RETENTION_BYTES].iter().any(|of| change.settings.contains_key(of.key)) {
         true => hosted.propose_on_full_disk(command).await?,
         false => hosted.propose(command).await?,
     };
@@ -107,6 +107,17 @@ pub(super) async fn change(hosted: &HostedGroup, change: &wire::ChangeTopicConfi
         );
     }
     Ok(())
+}
+
+/// Marks a `retention.bytes` among the changes as set by somebody who can expect it to delete messages.
+pub(super) fn activated(hosted: &HostedGroup, mut changes: Values) -> Values {
+    if let Some(limit) = changes.get(RETENTION_BYTES.key)
+        && hosted.state.feature_level() >= features::PARTITION_RETENTION
+    {
+        let (key, value) = RETENTION_BYTES_ACTIVE.to(if limit.parse::<u64>().is_ok() { "true" } else { "" });
+        changes.entry(key).or_insert(value);
+    }
+    changes
 }
 
 pub(super) fn validate_settings(hosted: &HostedGroup, settings: &Values) -> Result<(), Refused> {

@@ -214,6 +214,8 @@ impl Keeping {
 impl Applied {
     /// What a topic keeps, given the broker's default.
     pub(crate) fn retention_of(&self, topic: TopicId, default_ms: u64) -> TopicRetention {
+        let default_ms =
+            self.configs.topics.get(&topic).map_or(default_ms, |of| of.default_retention_ms(default_ms));
         match self.keeping.topics.get(&topic) {
             Some(&retention_ms) => TopicRetention { is_own: true, retention_ms },
             None => {

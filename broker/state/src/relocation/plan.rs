@@ -6,6 +6,8 @@
 //! | a message has waited for `max.compaction.lag.ms` | the topic asks for it |
 //! | it has tombstones, and its last pass was `delete.retention.ms` ago | they are due |
 //!
+//! `min.cleanable.dirty.ratio` replaces that half.
+//!
 //! A pass spares the *head* of the queue, so that a consumer which is a little behind gets every message. A message
 //! leaves the head after `segment.ms`, after half of `max.compaction.lag.ms`, or when `segment.bytes` follow it.
 //!
@@ -20,7 +22,8 @@ use std::sync::Arc;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, RETRY_TOPIC_PREFIX};
 use ledgermq_common::topic_config::{
-    DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, SEGMENT_BYTES, SEGMENT_MS, TopicConfig,
+    DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS,
+    SEGMENT_BYTES, SEGMENT_MS, TopicConfig,
 };
 use ledgermq_common::{PhysicalOffset, QueueId, features};
 
@@ -139,7 +142,10 @@ impl BrokerState {
         let relocated_end = relocation.passes.clean_end().max(relocation.pass_end);
         let clean_bytes: u64 =
             kept.sections.iter().map(|section| section.bytes_within(bounds.start..start)).sum();
-        let clean = (&kept.passes, clean_bytes / 2, kept.first_tombstone.is_some());
+        let ratio = status.config.get(&MIN_CLEANABLE_DIRTY_RATIO).and_then(|ratio| ratio.parse::<f64>().ok());
+        let due_bytes =
+            ratio.map_or(clean_bytes / 2, |ratio| (clean_bytes as f64 * ratio / (1.0 - ratio)) as u64);
+        let clean = (&kept.passes, due_bytes, kept.first_tombstone.is_some());
         if relocated_end <= start && self.compaction_due(status, clean, planning).is_none() {
             return None;
         }

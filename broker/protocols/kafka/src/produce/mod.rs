@@ -3,6 +3,7 @@
 
 mod append;
 mod pipeline;
+mod rules;
 
 use ledgermq_common::GroupName;
 use ledgermq_common::topic_config::MAX_MESSAGE_BYTES;
@@ -16,6 +17,7 @@ use ledgermq_kafka::{
 use ledgermq_records::{Batch, BatchError, CONTENT_BYTES_MAX, Codec};
 
 pub(crate) use self::pipeline::Pipeline;
+use self::rules::Rules;
 use crate::Call;
 use crate::limits::MESSAGE_BYTES_DEFAULT;
 use crate::partitions::{Redirected, Topic};
@@ -223,6 +225,10 @@ impl Checker<'_> {
         if header.producer.id >= 0 && self.acks != 0 {
             self.redirected.check(call, partition.group).await?;
         }
+        if self.acks == -1 {
+            rules::check_replicas(call, &topic.config, partition.group).await?;
+        }
+        let rules = Rules::of(call, &topic.config, &header);
         let mut log_append_time = -1;
         if topic.config.has_log_append_time() {
             batch.verify_checksum()?;
@@ -232,7 +238,7 @@ impl Checker<'_> {
 
         let weight = header.bytes * if header.codec == Codec::None { 1 } else { COMPRESSED_WEIGHT };
         let (name, queue) = (topic.name.clone(), partition.queue);
-        if weight <= INLINE_BYTES_MAX {
+        if weight <= INLINE_BYTES_MAX && rules.codec.is_none() {
             self.inline_bytes += weight;
             if self.inline_bytes > INLINE_BYTES_MAX {
                 self.inline_bytes = weight;
@@ -241,14 +247,14 @@ impl Checker<'_> {
             let limit = INLINE_BYTES_MAX.min(4 * weight);
             match NewBatch::from_client(name.clone(), queue, batch.clone(), &self.born_host, limit) {
                 Err(BatchError::ContentTooLarge { .. }) => {}
-                validated => return Ok((partition.group.clone(), validated?, log_append_time)),
+                validated => return Ok((partition.group.clone(), rules.apply(validated?)?, log_append_time)),
             }
         }
         let (permit, born_host) =
             (call.front.shared.validations.clone().acquire_owned().await, self.born_host.clone());
         let validated = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            NewBatch::from_client(name, queue, batch, &born_host, CONTENT_BYTES_MAX)
+            rules.apply(NewBatch::from_client(name, queue, batch, &born_host, CONTENT_BYTES_MAX)?)
         });
         let validated = validated.await.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         Ok((partition.group.clone(), validated?, log_append_time))

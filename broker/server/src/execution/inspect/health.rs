@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use ledgermq_admin::codes::Problem;
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::topic_config::perm;
+use ledgermq_common::topic_config::{RETENTION_BYTES, perm};
 use ledgermq_proto::admin::{Finding, Inspected};
 use ledgermq_state::{ConsumerGroupId, TopicId};
 
@@ -61,6 +61,12 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
         let finding = counted(Problem::MessagesHidden, state.hidden_messages(id))?;
         Some(Finding { topic: state.topic_by_id(id)?.name, ..finding })
     })));
+    findings.extend(greatest(state.topics_with_retention_bytes(false).into_iter().filter_map(
+        |(id, limit)| {
+            let (topic, detail) = (state.topic_by_id(id)?.name, format!("{}={limit}", RETENTION_BYTES.key));
+            Some(Finding { topic, detail, ..Problem::SettingInactive.finding() })
+        },
+    )));
     findings.extend(hosted.differing_filters(FINDINGS_MAX).into_iter().map(|(consumer_group, topic, _)| {
         Finding { consumer_group, topic, ..Problem::FiltersDiffer.finding() }
     }));

@@ -13,7 +13,7 @@ use crate::support::eventually;
 
 const TOPIC: i8 = 2;
 
-fn topic(name: &str, num_partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
+pub(super) fn topic(name: &str, num_partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
     let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
         name: (*name).to_owned(),
         value: Some((*value).to_owned()),
@@ -28,7 +28,7 @@ fn topic(name: &str, num_partitions: i32, configs: &[(&str, &str)]) -> Creatable
     }
 }
 
-fn create(client: &mut Client, topic: CreatableTopic) -> CreatableTopicResult {
+pub(super) fn create(client: &mut Client, topic: CreatableTopic) -> CreatableTopicResult {
     client.call(7, &CreateTopicsRequest { topics: vec![topic], ..Default::default() }).topics.remove(0)
 }
 
@@ -45,7 +45,7 @@ fn delete(client: &mut Client, name: Option<&str>, topic_id: [u8; 16]) -> ErrorC
 }
 
 /// The value, and whether it was set for the topic.
-fn config(client: &mut Client, name: &str, key: &str) -> (String, bool) {
+pub(super) fn config(client: &mut Client, name: &str, key: &str) -> (String, bool) {
     let configuration_keys = Some(vec![key.to_owned()]);
     let resources = vec![DescribeConfigsResource {
         resource_type: TOPIC,
@@ -61,7 +61,13 @@ fn config(client: &mut Client, name: &str, key: &str) -> (String, bool) {
     (config.value.expect("a value"), config.config_source == 1)
 }
 
-fn amend(client: &mut Client, name: &str, key: &str, config_operation: i8, value: &str) -> ErrorCode {
+pub(super) fn amend(
+    client: &mut Client,
+    name: &str,
+    key: &str,
+    config_operation: i8,
+    value: &str,
+) -> ErrorCode {
     let configs = vec![IncrementalAlterableConfig {
         name: key.to_owned(),
         config_operation,
@@ -182,7 +188,7 @@ fn topics_are_validated_configured_and_truncated() {
         ErrorCode::NONE
     );
     assert_eq!(config(client, "t", "cleanup.policy"), ("delete".to_owned(), false));
-    let retention_ms = cluster.nodes[0].config.topics.retention_s * 1_000;
+    let retention_ms = 168 * 3_600_000;
     assert_eq!(config(client, "t", "retention.ms"), (retention_ms.to_string(), false));
 
     client.append("t", 0, &batch(&["a", "b", "c"], Codec::None));

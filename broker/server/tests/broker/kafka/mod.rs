@@ -4,6 +4,7 @@ mod access;
 mod administration;
 mod bad_input;
 pub mod client;
+mod configs;
 mod data;
 mod failover;
 mod groups;

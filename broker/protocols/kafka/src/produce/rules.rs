@@ -1,0 +1,118 @@
+//! The topic configs that concern a produced batch. They cost nothing unless they are set.
+
+use std::ops::RangeInclusive;
+
+use ledgermq_common::GroupName;
+use ledgermq_common::topic_config::{
+    COMPRESSION_TYPE, MAX_DECOMPRESSED_BYTES, MIN_INSYNC_REPLICAS, Setting, TIMESTAMP_AFTER_MAX_MS,
+    TIMESTAMP_BEFORE_MAX_MS, TopicConfig,
+};
+use ledgermq_edge::record_batches::NewBatch;
+use ledgermq_kafka::ErrorCode;
+use ledgermq_records::{BatchHeader, Codec, RECORD_BYTES_MAX, Record};
+
+use super::Rejection;
+use crate::Call;
+use crate::limits::MESSAGE_BYTES_DEFAULT;
+
+const NO_TIMESTAMP: i64 = -1;
+
+pub(super) struct Rules {
+    timestamps: Option<RangeInclusive<i64>>,
+    record_bytes_max: Option<usize>,
+    /// The topic's, if the batch has another one.
+    pub codec: Option<Codec>,
+}
+
+impl Rules {
+    pub fn of(call: &Call, config: &TopicConfig, header: &BatchHeader) -> Self {
+        let limit =
+            |setting: &Setting| config.get(setting)?.parse::<i64>().ok().filter(|limit| *limit < i64::MAX);
+        let (before, after) = (limit(&TIMESTAMP_BEFORE_MAX_MS), limit(&TIMESTAMP_AFTER_MAX_MS));
+        let timestamps = (before.or(after).is_some() && !config.has_log_append_time()).then(|| {
+            let now = call.edge().now().get().cast_signed();
+            before.map_or(i64::MIN, |ms| now.saturating_sub(ms))
+                ..=after.map_or(i64::MAX, |ms| now.saturating_add(ms))
+        });
+        let record_bytes_max = limit(&MAX_DECOMPRESSED_BYTES)
+            .map(|bytes| bytes as usize)
+            .filter(|bytes| *bytes < RECORD_BYTES_MAX && header.codec != Codec::None);
+        let codec = match config.get(&COMPRESSION_TYPE) {
+            Some("uncompressed") => Codec::None,
+            Some("gzip") => Codec::Gzip,
+            Some("snappy") => Codec::Snappy,
+            Some("lz4") => Codec::Lz4,
+            Some("zstd") => Codec::Zstd,
+            _ => header.codec,
+        };
+        Self { timestamps, record_bytes_max, codec: (codec != header.codec).then_some(codec) }
+    }
+
+    pub fn apply(&self, mut validated: NewBatch) -> Result<NewBatch, Rejection> {
+        if self.timestamps.is_some() || self.record_bytes_max.is_some() {
+            let mut first = None;
+            validated.batch.walk(|record| {
+                if first.is_none() {
+                    first = self
+                        .violation(record)
+                        .map(|of| Rejection { record: Some(record.offset_delta), ..of });
+                }
+            })?;
+            first.map_or(Ok(()), Err)?;
+        }
+        // A batch that would outgrow the broker's limit keeps its codec.
+        if let Some(batch) = self.codec.map(|codec| validated.batch.recompressed(codec)).transpose()?
+            && batch.bytes().len() <= MESSAGE_BYTES_DEFAULT
+        {
+            validated.batch = batch;
+        }
+        Ok(validated)
+    }
+
+    fn violation(&self, record: &Record<'_>) -> Option<Rejection> {
+        let Record { timestamp, key, value, headers, .. } = *record;
+        if let Some(allowed) = &self.timestamps
+            && timestamp != NO_TIMESTAMP
+            && !allowed.contains(&timestamp)
+        {
+            let why = format!(
+                "the timestamp is {timestamp}; the topic's message.timestamp.before.max.ms and \
+                 message.timestamp.after.max.ms allow {allowed:?}"
+            );
+            return Some(Rejection::new(ErrorCode::INVALID_TIMESTAMP, why));
+        }
+        let limit = self.record_bytes_max?;
+        let parts = headers.flat_map(|(name, value)| [Some(name.as_bytes()), value]).chain([key, value]);
+        let bytes: usize = parts.flatten().map(<[u8]>::len).sum();
+        (bytes > limit).then(|| {
+            let why = format!(
+                "the record has {bytes} bytes; the topic's max.decompressed.message.bytes is {limit}"
+            );
+            Rejection::new(ErrorCode::INVALID_RECORD, why)
+        })
+    }
+}
+
+/// Enforces a `min.insync.replicas` above the majority. One above the number of members means all of them.
+pub(super) async fn check_replicas(
+    call: &Call,
+    config: &TopicConfig,
+    group: &GroupName,
+) -> Result<(), Rejection> {
+    let Some(wanted @ 3..) = config.number::<usize>(&MIN_INSYNC_REPLICAS) else { return Ok(()) };
+    let cluster = call.edge().topology().cluster();
+    let members =
+        cluster.as_ref().and_then(|cluster| cluster.groups.get(group)).map_or(&[][..], |of| &of.members);
+    let needed = wanted.min(members.len());
+    if needed <= members.len() / 2 + 1 {
+        return Ok(());
+    }
+    let nodes = call.front.shared.directory.survey().await.map(|survey| survey.nodes).unwrap_or_default();
+    let reachable =
+        members.iter().filter(|member| nodes.get(&member.node).is_some_and(|of| of.is_responsive)).count();
+    if reachable >= needed {
+        return Ok(());
+    }
+    let why = format!("{reachable} replicas of {group} respond; the topic's min.insync.replicas is {wanted}");
+    Err(Rejection::new(ErrorCode::NOT_ENOUGH_REPLICAS, why))
+}

@@ -1,0 +1,116 @@
+//! Plans the expiry that `retention.bytes` asks for.
+//!
+//! A leader divides each limited queue into steps of `segment.bytes`, from the lengths of its records, and reads each
+//! index entry once. A step expires when the later ones reach the limit.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::topic_config::SEGMENT_BYTES;
+use ledgermq_common::{PhysicalOffset, QueueId};
+
+use crate::command::{ExpireMessages, ExpiryCause};
+use crate::machine::BrokerState;
+use crate::names::TopicId;
+use crate::queue_reads::Isolation;
+use crate::retention::QUEUES_PER_ENTRY_MAX;
+
+/// Within the limit of one queue.
+const STEPS_MAX: u64 = 1_024;
+
+/// What a leader has measured so far.
+#[derive(Debug, Default)]
+pub struct QueueSizes(BTreeMap<(TopicId, QueueId), Measured>);
+
+/// The limit, the size of a step, and the progress of compaction. A queue is measured again when one changes.
+type Conditions = (u64, u64, u64, Option<u64>);
+
+#[derive(Debug, Default)]
+struct Measured {
+    conditions: Conditions,
+    /// The end offset and the bytes of each step that stays.
+    steps: VecDeque<(u64, u64)>,
+    bytes: u64,
+    expired_end: u64,
+    /// The spans of a compacted batch share one record.
+    last_record: PhysicalOffset,
+}
+
+impl BrokerState {
+    /// The topics with a `retention.bytes` that is active, or with one that is not.
+    pub fn topics_with_retention_bytes(&self, is_active: bool) -> Vec<(TopicId, u64)> {
+        if self.applied_state().configs.topics.is_empty() {
+            return Vec::new();
+        }
+        self.select_topics(|applied, id, _| {
+            Some((id, applied.configs.topics.get(&id)?.retention_bytes(is_active)?))
+        })
+    }
+
+    pub fn queue_size_plan(
+        &self,
+        sizes: &mut QueueSizes,
+        now: UnixMillis,
+        default_retention_ms: u64,
+    ) -> Vec<ExpireMessages> {
+        let (mut before, mut plans) = (std::mem::take(&mut sizes.0), Vec::new());
+        for (topic, _) in self.topics_with_retention_bytes(true) {
+            let mut queues = Vec::new();
+            for (queue, range) in self.queues_with_messages(topic) {
+                let Some(measured) = self.measure(topic, queue, before.remove(&(topic, queue))) else {
+                    continue;
+                };
+                queues.extend((measured.expired_end > range.start).then_some((queue, measured.expired_end)));
+                sizes.0.insert((topic, queue), measured);
+            }
+            let retention = self.topic_retention(topic, default_retention_ms);
+            plans.extend(queues.chunks(QUEUES_PER_ENTRY_MAX).map(|queues| ExpireMessages {
+                topic,
+                stored_before: now,
+                cause: ExpiryCause::Size,
+                retention,
+                queues: queues.to_vec(),
+            }));
+        }
+        plans
+    }
+
+    fn size_conditions(&self, topic: TopicId, queue: QueueId) -> Option<Conditions> {
+        let applied = self.applied_state();
+        let (config, kept) = (applied.topic_config(topic), applied.kept.queue((topic, queue.get())));
+        let limit = config.retention_bytes(true)?;
+        let step = config.number::<u64>(&SEGMENT_BYTES)?.max(limit / STEPS_MAX);
+        Some((
+            limit,
+            step,
+            kept.map_or(0, |of| of.passes.clean_end()),
+            kept.and_then(|of| of.first_tombstone),
+        ))
+    }
+
+    /// Continues up to the last stable offset. `None` if the conditions have changed meanwhile.
+    fn measure(&self, topic: TopicId, queue: QueueId, known: Option<Measured>) -> Option<Measured> {
+        let (conditions @ (limit, step, ..), bounds) =
+            (self.size_conditions(topic, queue)?, self.queue_bounds(topic, queue)?);
+        let mut of = known
+            .filter(|known| known.conditions == conditions)
+            .unwrap_or_else(|| Measured { conditions, ..Measured::default() });
+        let from = of.steps.back().map_or(0, |(end, _)| *end).max(bounds.start);
+        for span in self.spans_within(topic, queue, from..bounds.stable_end, Isolation::Uncommitted) {
+            let is_new = std::mem::replace(&mut of.last_record, span.physical) != span.physical;
+            let bytes = if is_new { u64::from(span.record_bytes) } else { 0 };
+            match of.steps.back_mut() {
+                Some(last) if last.1 < step || bytes == 0 => *last = (span.end(), last.1 + bytes),
+                _ => of.steps.push_back((span.end(), bytes)),
+            }
+            of.bytes += bytes;
+            while let Some(&(end, first)) = of.steps.front()
+                && of.bytes - first >= limit.max(1)
+            {
+                (of.expired_end, of.bytes) = (end, of.bytes - first);
+                of.steps.pop_front();
+            }
+        }
+        (self.size_conditions(topic, queue)? == conditions).then_some(of)
+    }
+}
