@@ -10,17 +10,17 @@
 //! | header `rmq.keys` | the keys; a text key is then the message group | the keys, if the record's key is something else |
 
 use std::borrow::Cow;
-use std::io::Read;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use ledgermq_common::body;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::headers::{HEADERS_BYTES_MAX, HEADERS_MAX, Header, OMITTED_HEADERS_PROPERTY};
 use ledgermq_common::limits::{MESSAGE_GROUP_BYTES_MAX, MESSAGE_ID_BYTES_MAX, MESSAGE_PROPERTIES_BYTES_MAX};
 use ledgermq_common::message::{BodyEncoding, MessageProperties};
 
-use crate::{BatchBuilder, CONTENT_BYTES_MAX, Record};
+use crate::{BatchBuilder, Record};
 
 /// The headers and user properties that have a meaning in the mapping.
 pub mod names {
@@ -29,7 +29,7 @@ pub mod names {
     pub const KEYS: &str = "rmq.keys";
     pub const TRACE_CONTEXT: &str = "rmq.trace_context";
     /// A header with the value `gzip`, on a record whose body was too large or too damaged to be decompressed.
-    pub const BODY_ENCODING: &str = "rmq.body_encoding";
+    pub const BODY_ENCODING: &str = ledgermq_common::body::ENCODING_PROPERTY;
     /// A user property: a record's key in Base64.
     pub const BINARY_KEY: &str = "kafka.key";
     /// A user property: the length of a record's key that is too long to be shown.
@@ -38,7 +38,6 @@ pub mod names {
 
 /// A longer key would leave too little room for the other properties of a message.
 const SHOWN_KEY_BYTES_MAX: usize = MESSAGE_PROPERTIES_BYTES_MAX / 4;
-const UNZIPPED_BYTES_MAX: usize = CONTENT_BYTES_MAX / 2;
 
 /// Who wrote the records of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -223,7 +222,8 @@ impl BatchBuilder {
         encoding: BodyEncoding,
         body: &[u8],
     ) {
-        let unzipped = (encoding == BodyEncoding::Gzip).then(|| unzip(body));
+        let unzipped =
+            (encoding == BodyEncoding::Gzip).then(|| body::inflate(body, body::CONTENT_BYTES_MAX).ok());
         let still_zipped =
             matches!(unzipped, Some(None)).then_some((names::BODY_ENCODING, Some(&b"gzip"[..])));
         let value =
@@ -302,13 +302,6 @@ fn joined_keys(properties: &MessageProperties) -> Option<Cow<'_, str>> {
         [key] => Some(key.into()),
         keys => Some(keys.join(" ").into()),
     }
-}
-
-fn unzip(body: &[u8]) -> Option<Vec<u8>> {
-    let mut content = Vec::new();
-    let mut limited = flate2::bufread::MultiGzDecoder::new(body).take(UNZIPPED_BYTES_MAX as u64 + 1);
-    limited.read_to_end(&mut content).ok()?;
-    (content.len() <= UNZIPPED_BYTES_MAX).then_some(content)
 }
 
 fn timestamp(born_at: UnixMillis) -> i64 {
