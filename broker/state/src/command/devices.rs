@@ -165,6 +165,8 @@ pub struct UnbindTopic {
 pub struct SettleStreams {
     pub ends: Offsets,
     pub finished: Vec<ClosedStream>,
+    /// The streams of a recovered broker group, with the offsets from which their queues have other messages now.
+    pub cuts: Offsets,
 }
 
 /// Replaces the times for which topics without a retention of their own keep messages for persistent sessions.
@@ -258,7 +260,7 @@ encoded_fields!(ExpireDevices { max });
 encoded_fields!(DeleteRetained { subject });
 encoded_fields!(BindTopic { topic, home, parts, is_refresh });
 encoded_fields!(UnbindTopic { topic });
-encoded_fields!(SettleStreams { ends, finished });
+encoded_fields!(SettleStreams { ends, finished, cuts });
 encoded_fields!(KeepForSessions { seconds });
 encoded_fields!(OpenShare { consumer_group, number, topics });
 encoded_fields!(CloseShare { consumer_group, number });

@@ -435,3 +435,31 @@ fn unlimited_attempts_more_subscriptions_and_closed_streams_begin_with_their_fea
     home.replica.receive(group, topic, 10, 1_000);
     assert!(!home.replica.state.has_share_finished("new", topic, 0, 2), "the message is not acknowledged");
 }
+
+#[test]
+fn a_cursor_from_the_lost_entries_of_another_broker_group_skips_no_new_message() {
+    let mut home = Home::new();
+    let part = TopicQueues {
+        topic: "plant".to_owned(),
+        group: "other".to_owned(),
+        ends: vec![0],
+        ..TopicQueues::default()
+    };
+    let bind =
+        BindTopic { topic: "plant".to_owned(), home: HOME.to_owned(), parts: vec![part], is_refresh: false };
+    home.propose(Command::BindTopic(bind.clone()));
+    let epoch = home.connect("sensor", |_| {}).epoch;
+    home.subscribe(epoch, &["plant/#"], &[]);
+    let progress = Progress { cursors: [(2, 90)].into(), ..Progress::default() };
+    home.propose(Command::ReportProgress(ReportProgress {
+        sessions: vec![SessionReport { epoch, sequence: 1, progress }],
+    }));
+    home.propose(Command::SettleStreams(SettleStreams {
+        cuts: [(2, 40)].into(),
+        ..SettleStreams::default()
+    }));
+    assert_eq!(home.propose(Command::BindTopic(bind)), DeviceAnswer::Changed(false));
+    let bindings = home.replica.state.bindings();
+    let position = home.connect("sensor", |_| {}).state.position(&bindings.topics["plant"].streams[0]);
+    assert_eq!((position, bindings.closed_at(2)), (Some(40), Some(40)), "loss");
+}

@@ -57,7 +57,8 @@ pub struct Bindings {
     pub closed: Vec<ClosedStream>,
 }
 
-/// A stream that stored the subjects of one first level until a topic was bound or unbound.
+/// A stream that stored the subjects of one first level until a topic was bound or unbound, or its broker group was
+/// recovered.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClosedStream {
     pub stream: Stream,
@@ -72,14 +73,15 @@ impl ClosedStream {
     pub const END_UNKNOWN: u64 = u64::MAX;
 
     /// Otherwise it is a stream of the default topic, which stays open for the other levels.
-    pub fn is_unbound(&self) -> bool {
-        self.stream.topic != DEFAULT_TOPIC
+    pub fn is_whole(&self) -> bool {
+        self.level == self.stream.topic
     }
 
     pub fn is_read_by_share(&self, of: &Subscription) -> bool {
-        let first = first_level(split_share(&of.filter).1);
-        (1..=self.last_share).contains(&of.share)
-            && (first == self.level || (is_wildcard(first) && self.is_unbound()))
+        let filter = split_share(&of.filter).1;
+        let may_match =
+            if self.is_whole() { self.stream.may_match(filter) } else { first_level(filter) == self.level };
+        may_match && (1..=self.last_share).contains(&of.share)
     }
 }
 
@@ -88,22 +90,22 @@ impl Bindings {
         self.topics.values().flat_map(|binding| &binding.streams)
     }
 
-    /// Those of the bound topics, and those of unbound topics that sessions have not finished.
+    /// The open streams, and the closed ones that sessions have not finished.
     pub fn readable(&self) -> impl Iterator<Item = &Stream> {
-        self.streams().chain(self.unbound().map(|closed| &closed.stream))
+        self.streams().chain(self.ended().map(|closed| &closed.stream))
     }
 
     pub fn stream(&self, id: StreamId) -> Option<&Stream> {
         self.readable().find(|stream| stream.id == id)
     }
 
-    /// The end of a stream whose topic is unbound.
+    /// The end of a stream that is closed as a whole.
     pub fn closed_at(&self, id: StreamId) -> Option<u64> {
-        self.unbound().find(|closed| closed.stream.id == id).map(|closed| closed.end)
+        self.ended().find(|closed| closed.stream.id == id).map(|closed| closed.end)
     }
 
-    fn unbound(&self) -> impl Iterator<Item = &ClosedStream> {
-        self.closed.iter().filter(|closed| closed.is_unbound())
+    fn ended(&self) -> impl Iterator<Item = &ClosedStream> {
+        self.closed.iter().filter(|closed| closed.is_whole())
     }
 
     /// The open and the closed streams that a shared subscription reads.

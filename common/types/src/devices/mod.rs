@@ -6,7 +6,7 @@
 //! | epoch | the log index of the entry that accepted a connection; requests with an older epoch change nothing |
 //! | binding | a topic that stores the [subjects](crate::subjects) whose first level is its name |
 //! | stream | one queue of a bound topic in one broker group |
-//! | closed stream | a stream that stopped storing some subjects at a bind or an unbind, and is still owed up to there |
+//! | closed stream | a stream that stopped storing some subjects at a bind, unbind or recovery, and is still owed up to there |
 //! | cursor | the first offset of a stream that a session has not been sent |
 
 mod bindings;

@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use ledgermq_common::GroupName;
 use ledgermq_common::devices::ClosedStream;
 use ledgermq_common::subjects::share_group;
+use ledgermq_common::{GroupName, QueueId, TopicName};
 use ledgermq_edge::Edge;
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::record_batches::{Seek, SeekTarget};
 use ledgermq_proto::forward::device_request as request;
-use ledgermq_state::{Command, KeepForSessions, SettleStreams, TopicId};
+use ledgermq_state::{Command, DeviceAnswer, KeepForSessions, SettleStreams, TopicId};
 
 use super::upkeep::CALL_TIMEOUT;
 use super::{Ended, HostedGroup, Reply, Request, bad_request, barrier, bindings, keeps_backlogs, propose};
@@ -56,6 +57,37 @@ pub async fn announce_retention(hosted: &HostedGroup, edge: &Edge) -> Result<(),
     let failure =
         replies.into_iter().filter_map(Result::err).find(|refused| refused.code != Code::PreconditionFailed);
     failure.map_or(Ok(()), |refused| Err(refused.into()))
+}
+
+/// Cuts the streams of a broker group that was recovered or restored after its leader epoch `seen`. Cursors from the
+/// lost entries would skip the messages that have their offsets now. Doing it twice only repeats messages.
+pub async fn follow_history(
+    hosted: &HostedGroup,
+    edge: &Edge,
+    group: &GroupName,
+    seen: u32,
+) -> Result<(), Ended> {
+    let (known, mut command) = (hosted.state.bindings(), SettleStreams::default());
+    let (mut ids, mut seeks) = (Vec::new(), Vec::new());
+    for stream in known.readable().filter(|stream| stream.group == group.as_str()) {
+        let topic = TopicName::parse(&stream.topic).map_err(bad_request)?;
+        ids.push(stream.id);
+        seeks.push(Seek { topic, queue: QueueId(stream.queue), target: SeekTarget::HistoryEnd(seen) });
+    }
+    if seeks.is_empty() {
+        return Ok(());
+    }
+    let found = edge.seek(&CallContext::internal(CALL_TIMEOUT), group, seeks, false).await?;
+    command.cuts.extend(
+        ids.into_iter().zip(found).filter_map(|(id, found)| Some((id, found.ok()?.history_end()?.get()))),
+    );
+    if !command.cuts.is_empty() {
+        if propose(hosted, Command::SettleStreams(command)).await? == DeviceAnswer::Full {
+            tracing::error!(%group, "too many closed streams: MQTT sessions may skip new messages of this recovered broker group");
+        }
+        bindings::changed(hosted);
+    }
+    Ok(())
 }
 
 /// Learns the ends that are unknown. With `sweeps` it also looks for finished streams, which reads all sessions.
@@ -119,7 +151,7 @@ async fn remaining_shares(hosted: &HostedGroup, closed: &ClosedStream) -> Option
         let Some(last) = sessions.last() else { return Some(shares.into_iter().collect()) };
         after.clone_from(&last.client_id);
         for session in sessions {
-            if closed.is_unbound()
+            if closed.is_whole()
                 && session.state.oldest_needed(&closed.stream).is_some_and(|at| at < closed.end)
             {
                 return None;

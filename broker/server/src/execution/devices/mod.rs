@@ -35,6 +35,7 @@ use ledgermq_state::{Answer, Command, DeviceAnswer, DeviceSession};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
+pub use self::backlogs::follow_history;
 use self::nodes::Nodes;
 use self::signatures::Signatures;
 pub use self::upkeep::keep_device_sessions;

@@ -52,6 +52,7 @@ async fn follow(hosted: &HostedGroup, edge: &Edge, group: &GroupView, epoch: u32
     if from == epoch {
         return Ok(());
     }
+    crate::execution::devices::follow_history(hosted, edge, &group.name, from).await?;
     let command = |to, ends| {
         Command::FollowHistory(FollowHistory { group: group.id.get(), from, to, ends }).encode(hosted.now())
     };

@@ -1,13 +1,15 @@
 //! Sessions and retained messages for administrators; users, ACLs and quotas for devices.
 
+use base64::Engine as _;
 use ledgermq_broker::config::AccessMode;
 use ledgermq_mqtt::{Ack, Connect, Filter, Packet, Publish, Qos, Reason, Subscribe, Version, Will};
+use ledgermq_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use serde_json::{Value, json};
 
 use super::client::{Mqtt, message, narrow, persistent, transient};
 use super::{metric, start_with};
 use crate::kafka::{ADMINISTRATOR, admin, open_ports};
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, PATIENCE, eventually};
 
 const FLEET: (&str, &str) = ("fleet", "fleet-secret");
 
@@ -95,7 +97,21 @@ fn a_connection_ends_with_its_credential_and_its_session_keeps_its_position() {
     let mut device = Mqtt::connect(node, &as_user(Connect { will: Some(will), ..narrow("7") }, FLEET));
     let rest = std::iter::repeat_with(|| device.receive()).skip_while(|payload| payload == "1");
     assert_eq!(Vec::from_iter(rest.take(3)), ["2", "3", "4"], "loss");
+    let mut telemetry = node.at_edge(async |_| {
+        let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", node.client_addr()))
+            .expect("an address")
+            .connect_lazy();
+        let mut request = tonic::Request::new(futures_util::stream::pending());
+        let basic =
+            format!("Basic {}", base64::engine::general_purpose::STANDARD.encode("fleet:fleet-secret"));
+        for (name, value) in [("authorization", basic.as_str()), ("x-mq-client-id", "service")] {
+            request.metadata_mut().insert(name, value.parse().expect("a header"));
+        }
+        MessagingServiceClient::new(channel).telemetry(request).await.expect("a stream").into_inner()
+    });
     admin(node, "PATCH", "/v1/users/fleet", &json!({ "password": "another-secret" }));
+    let next = node.at_edge(async |_| tokio::time::timeout(PATIENCE, telemetry.message()).await);
+    assert!(matches!(next, Ok(Ok(None))), "the gRPC stream did not end: {next:?}");
     assert_eq!(device.closed_with(), Reason::NOT_AUTHORIZED);
     assert_eq!(service.receive(), "gone");
 }

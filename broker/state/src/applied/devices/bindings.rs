@@ -6,6 +6,7 @@
 //! | it gets more queues, or is created again | new ones, which begin at offset 0 |
 //! | it is deleted | none. The binding stays, so that its subjects do not move to a topic with other permissions |
 //! | it is unbound | they are closed at their ends, and stay until the sessions and shares have finished them |
+//! | another broker group is recovered, and assigns offsets again | they are closed there, and new ones continue, in which no session has a cursor |
 //!
 //! A bind closes the streams of the default topic for that level in the same way. Only shares need that, because
 //! other subscriptions always read the default topic.
@@ -13,7 +14,9 @@
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::devices::{Binding, Bindings, CLOSED_STREAMS_MAX, ClosedStream, STREAMS_MAX, Stream};
+use ledgermq_common::devices::{
+    Binding, Bindings, CLOSED_STREAMS_MAX, ClosedStream, STREAMS_MAX, Stream, StreamId,
+};
 use ledgermq_common::subjects::DEFAULT_TOPIC;
 
 use super::DeviceAnswer;
@@ -118,6 +121,9 @@ impl Applied {
         for closed in after.closed.iter_mut().filter(|closed| closed.end == ClosedStream::END_UNKNOWN) {
             closed.end = command.ends.get(&closed.stream.id).copied().unwrap_or(closed.end);
         }
+        for (&id, &at) in &command.cuts {
+            cut(&mut after, id, at, self.devices.counters.last_share);
+        }
         if after == *self.devices.bindings { DeviceAnswer::Changed(false) } else { self.set_bindings(after) }
     }
 
@@ -149,6 +155,22 @@ impl Applied {
         self.devices.bindings = Arc::new(Bindings { version: self.applying_index.get(), ..bindings });
         self.dirty.insert(RecordKey::Bindings(Alone));
         DeviceAnswer::Changed(true)
+    }
+}
+
+fn cut(bindings: &mut Bindings, id: StreamId, at: u64, last_share: u64) {
+    for closed in bindings.closed.iter_mut().filter(|closed| closed.stream.id == id) {
+        closed.end = closed.end.min(at);
+    }
+    if let Some(open) = bindings.topics.values_mut().flat_map(|of| &mut of.streams).find(|of| of.id == id) {
+        bindings.closed.push(ClosedStream {
+            stream: open.clone(),
+            level: open.topic.clone(),
+            end: at,
+            last_share,
+        });
+        bindings.last_stream += 1;
+        (open.id, open.first) = (bindings.last_stream, at);
     }
 }
 
