@@ -131,6 +131,17 @@ fn operate(episode: &str, kinds: &[&str]) -> Result<()> {
     Ok(std::fs::remove_dir(folder)?)
 }
 
+#[test]
+fn every_message_is_accounted_for_when_features_are_mixed() -> Result<()> {
+    let folder = tempfile::tempdir()?.keep();
+    let out = folder.display().to_string();
+    let command = "mixed --seed 1 --seeds 5 --without slow-link --shrink 0s --out";
+    let run = chaos(&command.split(' ').chain([out.as_str()]).collect::<Vec<_>>())?;
+    let said = text(&run.stdout);
+    ensure!(run.status.success() && said.contains("5 of 5 seeds passed"), "{said}\n{}", text(&run.stderr));
+    Ok(std::fs::remove_dir_all(folder)?)
+}
+
 const DISKS_THAT_FAIL: &str = "/dev/fuse";
 const NETWORKS_THAT_FAIL: &str = "/dev/net/tun";
 

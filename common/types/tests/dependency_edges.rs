@@ -206,6 +206,10 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "ledgermq-faultfs",
                 "ledgermq-faultnet",
                 "ledgermq-mqtt",
+                "ledgermq-kafka",
+                "ledgermq-records",
+                "ledgermq-remoting",
+                "ledgermq-remoting-client",
             ],
         ),
         (

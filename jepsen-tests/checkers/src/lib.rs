@@ -13,6 +13,7 @@
 //! | [`timers`] | early, late, fired twice, fired although recalled |
 //! | [`leases`] | two leases, attempts that go back, stale handles accepted, acks that cannot be repeated, not redelivered |
 //! | [`linearizable`] | registers that no order of their operations explains (Wing–Gong–Lowe, by key) |
+//! | [`accounts`] | messages that a subscriber is owed and does not get, across protocols and administration |
 //! | [`availability`] | how long each fault was felt |
 //!
 //! A history is read whole ([`History`]), or event by event from its compact form ([`compact`]) into what
@@ -29,6 +30,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod accounts;
 pub mod availability;
 pub mod compact;
 pub mod edn;

@@ -246,7 +246,8 @@ fn remoting_ports(plan: &ClusterPlan, number: u64) -> anyhow::Result<Option<Remo
         Remoting::Closed => Ok(None),
         Remoting::Free => {
             let nameserver = free_ports(1)?.first().copied().context("a free port")?;
-            Ok(Some(RemotingPorts { brokers: free_group_ports(plan.groups)?, nameserver }))
+            // One more broker group may be added later.
+            Ok(Some(RemotingPorts { brokers: free_group_ports(plan.groups + 1)?, nameserver }))
         }
         Remoting::Usual => {
             let place = if plan.gateway && number == 1 { plan.brokers } else { number.saturating_sub(1) };

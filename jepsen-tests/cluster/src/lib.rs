@@ -52,7 +52,7 @@ use container::Container;
 pub use gateway::LocalGateway;
 pub use layout::{ClusterPlan, Remoting};
 pub use links::Links;
-pub use ports::free_ports;
+pub use ports::{free_ports, release_ports};
 pub use prepared::Prepared;
 pub use probe::{HttpAnswer, http_get, process_state};
 use process::Process;

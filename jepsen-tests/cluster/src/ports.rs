@@ -21,6 +21,11 @@ pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     Ok(ports)
 }
 
+/// Makes all ports of this process available again. None of its clusters may still exist.
+pub fn release_ports() {
+    CLAIMS.lock().unwrap_or_else(PoisonError::into_inner).clear();
+}
+
 /// Ports for clients of RocketMQ 4, of which the first broker group's is named and the others follow from it.
 pub(crate) fn free_group_ports(groups: u32) -> anyhow::Result<u16> {
     let groups = u16::try_from(groups)?;

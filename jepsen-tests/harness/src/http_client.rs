@@ -273,13 +273,7 @@ impl Session<'_> {
         let node = *self.nodes.first().context("no node was given")?;
         let connection = match &mut self.connection {
             Some(connection) => connection,
-            None => {
-                let stream = TcpStream::connect(node).await?;
-                stream.set_nodelay(true)?;
-                let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-                tokio::spawn(connection);
-                self.connection.insert(sender)
-            }
+            None => self.connection.insert(connect(node).await?),
         };
         let mut request = Request::post(path).header("host", node).header("request-timeout-ms", HOLD_MS);
         if let Some(key) = key {
@@ -289,4 +283,12 @@ impl Session<'_> {
         let response = connection.send_request(request.body(Full::new(body))?).await?;
         Ok((response.status(), response.into_body().collect().await?.to_bytes()))
     }
+}
+
+pub async fn connect(node: &str) -> anyhow::Result<SendRequest<Full<Bytes>>> {
+    let stream = TcpStream::connect(node).await?;
+    stream.set_nodelay(true)?;
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    Ok(sender)
 }

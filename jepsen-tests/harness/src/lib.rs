@@ -13,7 +13,7 @@
 //!
 //! `check` and `report` work on a recorded history alone, also one of another system. `replicas` compares
 //! the files of nodes that have ended, also of a cluster that no run made. `operate` mixes faults with an
-//! operator's procedures and has its own checks.
+//! operator's procedures, and `mixed` combines all protocols and features; both have their own checks.
 
 mod client_processes;
 mod clock_faults;
@@ -27,6 +27,7 @@ mod leases;
 mod load;
 mod log;
 mod member_faults;
+mod mixed;
 mod moments;
 mod mqtt_client;
 mod nemesis;
@@ -80,6 +81,8 @@ pub enum ChaosCommand {
     /// Run random sequences of documented operator procedures and faults, and check every acknowledged
     /// message.
     Operate(operate::OperateArgs),
+    /// Combine random protocols, features, administration and faults, and account for every acknowledged message.
+    Mixed(mixed::MixedArgs),
     /// Check a recorded history.
     Check(CheckArgs),
     /// Regenerate the report of a recorded history.
@@ -168,6 +171,7 @@ pub async fn run(
         ChaosCommand::Run(arguments) => run::run(arguments, stop).await,
         ChaosCommand::Suite(arguments) => suite::run(arguments).await,
         ChaosCommand::Operate(arguments) => operate::run(arguments, stop).await,
+        ChaosCommand::Mixed(arguments) => mixed::run(arguments, stop).await,
         ChaosCommand::Check(arguments) => {
             let report = report_of(&arguments.history, arguments.order)?.1;
             if arguments.json {

@@ -16,12 +16,12 @@
 mod consumer;
 mod episode;
 mod faults;
-mod files;
+pub mod files;
 mod ledger;
-mod plan;
+pub mod plan;
 mod procedures;
 mod rivals;
-mod site;
+pub mod site;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

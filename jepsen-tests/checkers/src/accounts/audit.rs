@@ -1,0 +1,226 @@
+//! The rules that the accounts must satisfy.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use super::{
+    Accounts, Arrival, Change, Effect, Lookup, Message, Order, Outcome, Reason, Subscriber, excerpt,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    NeverSent,
+    NotOwed,
+    Early,
+    Unauthorized,
+    Duplicated,
+    Reordered,
+    WrongValue,
+    SessionLost,
+    Stalled,
+    Missing,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NeverSent => "delivered bytes that nobody sent",
+            Self::NotOwed => "delivered a withdrawn or filtered message",
+            Self::Early => "delivered before its time or its commit",
+            Self::Unauthorized => "served without permission",
+            Self::Duplicated => "duplicated",
+            Self::Reordered => "out of order",
+            Self::WrongValue => "wrong latest value",
+            Self::SessionLost => "session lost",
+            Self::Stalled => "no progress",
+            Self::Missing => "acknowledged and never delivered",
+        })
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Violation {
+    pub fault: Fault,
+    pub client: String,
+    pub message: Option<usize>,
+    pub detail: String,
+}
+
+/// `consumed` and `ended` count pairs of a message and a subscriber.
+#[derive(Debug, Default)]
+pub struct Audit {
+    pub acknowledged: usize,
+    pub consumed: usize,
+    pub ended: BTreeMap<Reason, usize>,
+    /// Ordered by fault and client.
+    pub violations: Vec<Violation>,
+}
+
+impl Audit {
+    fn add(&mut self, fault: Fault, client: &str, number: usize, detail: String) {
+        self.violations.push(Violation { fault, client: client.to_owned(), message: Some(number), detail });
+    }
+}
+
+impl Change {
+    fn overlaps(&self, from: Duration, until: Duration) -> bool {
+        from <= self.period.end && self.period.start <= until
+    }
+
+    fn encloses(&self, from: Duration, until: Duration) -> bool {
+        self.period.contains(&from) && self.period.contains(&until)
+    }
+}
+
+impl Accounts {
+    pub fn audit(&self) -> Audit {
+        let mut audit = Audit { violations: self.reported.clone(), ..Audit::default() };
+        for (number, message) in self.messages.iter().enumerate() {
+            if message.outcome == Outcome::Acknowledged {
+                audit.acknowledged += 1;
+                let mut bans = self.changes_with(Effect::ForbidsWriting, message, "");
+                if bans.any(|ban| ban.encloses(message.sent_at, message.settled_at)) {
+                    audit.add(Fault::Unauthorized, &message.writer, number, String::new());
+                }
+            }
+        }
+        (0..self.subscribers.len()).for_each(|subscriber| self.audit_subscriber(subscriber, &mut audit));
+        for lookup in self.lookups.iter().filter(|lookup| !self.is_possible(lookup)) {
+            let detail = format!("the key has {}", excerpt(&lookup.body));
+            audit.add(Fault::WrongValue, &self.messages[lookup.after].writer, lookup.after, detail);
+        }
+        audit.violations.sort_by(|a, b| (a.fault, &a.client).cmp(&(b.fault, &b.client)));
+        audit
+    }
+
+    fn audit_subscriber(&self, index: usize, audit: &mut Audit) {
+        let subscriber = &self.subscribers[index];
+        let name = &subscriber.name;
+        // By key: the previous message, and the sequence number at which it was first consumed.
+        let mut previous: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
+        for (number, message) in
+            self.messages.iter().enumerate().filter(|(_, it)| it.topic == subscriber.topic)
+        {
+            let arrivals = self.arrivals.get(&(number, index)).map_or(&[][..], Vec::as_slice);
+            if let Some(fault) = self.fault_of_arrivals(message, subscriber, arrivals) {
+                audit.add(fault, name, number, String::new());
+            }
+            let ended = self.endings(message, name).next();
+            let Some(consumed) = arrivals.iter().find(|arrival| arrival.is_consumed) else {
+                match withheld(message, subscriber).or(ended).or(self.superseded(number)) {
+                    _ if message.outcome == Outcome::Unknown => {}
+                    Some(reason) => *audit.ended.entry(reason).or_default() += 1,
+                    None => audit.add(Fault::Missing, name, number, String::new()),
+                }
+                continue;
+            };
+            audit.consumed += 1;
+            if message.is_ordered
+                && message.outcome == Outcome::Acknowledged
+                && ended.is_none()
+                && let Some((earlier, sequence)) = previous.insert(&message.key, (number, consumed.sequence))
+                && sequence > consumed.sequence
+                && self.is_order_promised(&self.messages[earlier], message, subscriber)
+            {
+                audit.add(Fault::Reordered, name, number, format!("it overtook message {earlier}"));
+            }
+        }
+    }
+
+    fn fault_of_arrivals(
+        &self,
+        message: &Message,
+        subscriber: &Subscriber,
+        arrivals: &[Arrival],
+    ) -> Option<Fault> {
+        let (first, name) = (arrivals.first()?, subscriber.name.as_str());
+        let has_ended = |reason| self.endings(message, name).any(|ending| ending == reason);
+        match withheld(message, subscriber) {
+            // The recall was in the lost tail.
+            Some(Reason::Recalled) if has_ended(Reason::LostTail) => {}
+            Some(_) => return Some(Fault::NotOwed),
+            None => {}
+        }
+        if first.at < message.visible_from {
+            return Some(Fault::Early);
+        }
+        let mut bans = self.changes_with(Effect::ForbidsReading, message, name);
+        if bans.any(|ban| ban.encloses(message.sent_at, first.at)) {
+            return Some(Fault::Unauthorized);
+        }
+        // A recovery repeats what was in the lost tail, and a new topic does not know the sends to its predecessor.
+        let located: Vec<_> = arrivals.iter().filter(|arrival| arrival.position.is_some()).collect();
+        let is_duplicated = located.windows(2).any(|pair| {
+            let mut tails = self.changes_with(Effect::Ends(Reason::LostTail), message, name);
+            pair[0].position != pair[1].position && !tails.any(|tail| tail.overlaps(pair[0].at, pair[1].at))
+        });
+        // Every queue that has a key gets a copy of its tombstone.
+        let is_copied =
+            message.body.is_empty() && self.changes_with(Effect::MovesKeys, message, name).next().is_some();
+        (is_duplicated && message.is_idempotent && !is_copied && !has_ended(Reason::TopicDeleted))
+            .then_some(Fault::Duplicated)
+    }
+
+    fn is_order_promised(&self, earlier: &Message, later: &Message, subscriber: &Subscriber) -> bool {
+        let mut moves = self.changes_with(Effect::MovesKeys, later, &subscriber.name);
+        match subscriber.order {
+            Order::None => false,
+            Order::Queue => !moves.any(|change| change.overlaps(earlier.sent_at, later.settled_at)),
+            Order::Key => true,
+        }
+    }
+
+    fn superseded(&self, number: usize) -> Option<Reason> {
+        let message = &self.messages[number];
+        let may_follow = |other: &usize| *other > number || self.is_uncertain(&self.messages[*other]);
+        (message.is_compactable && self.by_key[&message.key].iter().any(may_follow))
+            .then_some(Reason::Superseded)
+    }
+
+    /// A send with an unknown outcome may take effect at any later time, and so may the retry of a lost one.
+    fn is_uncertain(&self, message: &Message) -> bool {
+        message.outcome == Outcome::Unknown || self.endings(message, "").next().is_some()
+    }
+
+    fn is_possible(&self, lookup: &Lookup) -> bool {
+        let last = &self.messages[lookup.after];
+        let found = self.identify(&lookup.body, &last.key).filter(|found| *found < lookup.after);
+        let found = found.map(|found| &self.messages[found]).filter(|found| found.key == last.key);
+        lookup.body == last.body || self.is_uncertain(last) || found.is_some_and(|it| self.is_uncertain(it))
+    }
+
+    fn endings(&self, message: &Message, subscriber: &str) -> impl Iterator<Item = Reason> {
+        let until = message.settled_at.max(message.sent_at);
+        self.changes_for(message, subscriber).filter_map(move |change| match change.effect {
+            Effect::Ends(reason) if change.overlaps(message.sent_at, until) => Some(reason),
+            _ => None,
+        })
+    }
+
+    fn changes_with(
+        &self,
+        effect: Effect,
+        message: &Message,
+        subscriber: &str,
+    ) -> impl Iterator<Item = &Change> {
+        self.changes_for(message, subscriber).filter(move |change| change.effect == effect)
+    }
+
+    fn changes_for(&self, message: &Message, subscriber: &str) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter(move |change| {
+            change.topic.is_none_or(|topic| topic == message.topic)
+                && change.writers.contains(&message.writer)
+                && change.subscribers.contains(subscriber)
+        })
+    }
+}
+
+/// Returns why the subscriber must not get the message.
+fn withheld(message: &Message, subscriber: &Subscriber) -> Option<Reason> {
+    match message.outcome {
+        _ if subscriber.tag.is_some_and(|tag| tag != message.tag) => Some(Reason::Filtered),
+        Outcome::Withdrawn(reason) => Some(reason),
+        _ => None,
+    }
+}

@@ -1,0 +1,118 @@
+use super::*;
+
+fn at(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// "a" is sent at 10 s and "b" at 20 s, with one key. Each is acknowledged a second later.
+fn two_messages(edit: impl Fn(&mut Message)) -> Accounts {
+    let mut accounts = Accounts::default();
+    accounts.subscribe(Subscriber {
+        name: "reader".into(),
+        topic: "t",
+        tag: Some("red"),
+        order: Order::Queue,
+    });
+    for (body, sent) in [("a", 10), ("b", 20)] {
+        let mut message = Message {
+            topic: "t",
+            writer: "writer".into(),
+            key: "k".into(),
+            tag: "red",
+            body: body.into(),
+            is_ordered: true,
+            is_idempotent: true,
+            sent_at: at(sent),
+            outcome: Outcome::Acknowledged,
+            settled_at: at(sent + 1),
+            ..Message::default()
+        };
+        edit(&mut message);
+        accounts.send(message);
+    }
+    accounts
+}
+
+fn changed(change: Change) -> Accounts {
+    let mut accounts = two_messages(|_| {});
+    accounts.change(change);
+    accounts
+}
+
+/// `deliveries` has words of a body and a position. They are consumed at 30 s, 40 s and so on.
+fn faults(mut accounts: Accounts, deliveries: &str) -> Vec<Fault> {
+    for (word, second) in deliveries.split_whitespace().zip((30..).step_by(10)) {
+        let (body, position) = word.split_once('@').unwrap();
+        let delivery = Delivery { body: body.into(), key: "k".into(), position: Some(position.into()) };
+        accounts.deliver(0, delivery, true, at(second));
+    }
+    accounts.audit().violations.iter().map(|violation| violation.fault).collect()
+}
+
+#[test]
+fn redeliveries_pass_and_loss_copies_reordering_and_other_bytes_do_not() {
+    let of = |deliveries| faults(two_messages(|_| {}), deliveries);
+    assert_eq!(of("a@0 b@1 a@0"), []);
+    assert_eq!(of("b@1"), [Fault::Missing]);
+    assert_eq!(of("a@0 b@1 a@2"), [Fault::Duplicated]);
+    assert_eq!(of("b@0 a@1"), [Fault::Reordered]);
+    assert_eq!(of("a@0 B@1"), [Fault::NeverSent, Fault::Missing]);
+    assert_eq!(of("a@0 b@1 @2"), [Fault::NeverSent]);
+}
+
+#[test]
+fn a_delivery_that_is_not_consumed_stays_owed() {
+    let mut accounts = two_messages(|_| {});
+    accounts.deliver(0, Delivery { body: "b".into(), ..Delivery::default() }, false, at(25));
+    assert_eq!(faults(accounts, "a@0"), [Fault::Missing]);
+}
+
+#[test]
+fn only_acknowledged_visible_and_matching_messages_are_owed() {
+    assert_eq!(faults(two_messages(|it| it.outcome = Outcome::Unknown), "b@0"), []);
+    assert_eq!(faults(two_messages(|it| it.tag = "blue"), "b@0"), [Fault::NotOwed]);
+    assert_eq!(
+        faults(two_messages(|it| it.outcome = Outcome::Withdrawn(Reason::Aborted)), "b@0"),
+        [Fault::NotOwed]
+    );
+    assert_eq!(faults(two_messages(|it| it.visible_from = at(35)), "a@0 b@1"), [Fault::Early]);
+    assert_eq!(faults(two_messages(|it| it.is_compactable = true), "b@1"), []);
+    assert_eq!(faults(two_messages(|it| it.is_compactable = true), "a@0"), [Fault::Missing]);
+}
+
+#[test]
+fn a_reason_covers_only_its_period_topic_and_clients() {
+    let expiry = || Change::new(Effect::Ends(Reason::Expired), Some("t"), at(0)..at(15));
+    assert_eq!(faults(changed(expiry()), "b@1"), []);
+    assert_eq!(faults(changed(expiry()), "a@0"), [Fault::Missing]);
+    for other in [
+        Change { topic: Some("other"), ..expiry() },
+        Change { writers: Clients::Only("other".into()), ..expiry() },
+        Change { subscribers: Clients::Except("reader".into()), ..expiry() },
+    ] {
+        assert_eq!(faults(changed(other), "b@1"), [Fault::Missing]);
+    }
+}
+
+#[test]
+fn changes_matter_only_between_the_events_that_they_explain() {
+    let of = |effect, from, until, deliveries| {
+        faults(changed(Change::new(effect, None, at(from)..at(until))), deliveries)
+    };
+    assert_eq!(of(Effect::MovesKeys, 14, 15, "b@0 a@1"), []);
+    assert_eq!(of(Effect::MovesKeys, 24, 25, "b@0 a@1"), [Fault::Reordered]);
+    assert_eq!(of(Effect::Ends(Reason::LostTail), 44, 45, "a@0 b@1 b@2"), []);
+    assert_eq!(of(Effect::Ends(Reason::LostTail), 34, 35, "a@0 b@1 b@2"), [Fault::Duplicated]);
+    assert_eq!(of(Effect::ForbidsReading, 15, 35, "a@0 b@1"), []);
+    assert_eq!(of(Effect::ForbidsReading, 15, 45, "a@0 b@1"), [Fault::Unauthorized]);
+    assert_eq!(of(Effect::ForbidsWriting, 15, 25, "a@0 b@1"), [Fault::Unauthorized]);
+}
+
+#[test]
+fn a_key_has_its_last_acknowledged_value() {
+    for (body, expected) in [("b", &[][..]), ("a", &[Fault::WrongValue]), ("", &[Fault::WrongValue])] {
+        let mut accounts = two_messages(|_| {});
+        accounts.look_up(1, body.into());
+        assert_eq!(faults(accounts, "a@0 b@1"), expected);
+    }
+}

@@ -1,0 +1,189 @@
+//! The Rust SDK.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use ledgermq_checkers::accounts::{self, Delivery};
+use ledgermq_client::{
+    Client, ClientOptions, ConsumerOptions, Message, MessageStream, Outcome, Producer, ReceivedHalf,
+    ReceivedMessage, SimpleConsumer, Transaction, TransactionalProducer,
+};
+use tokio::time::timeout;
+
+use super::{Decision, HOLD, LEASE, POLL, Reader, Request, Settlement, Writer, message_id};
+use crate::mixed::context::{Actor, Context, Topic};
+use crate::mixed::features::Feature;
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A client that connects on first use, and then reconnects by itself.
+#[derive(Default)]
+pub struct Sdk(Option<Client>);
+
+impl Sdk {
+    async fn client(&mut self, actor: &mut Actor) -> anyhow::Result<Client> {
+        if let Some(client) = &self.0 {
+            return Ok(client.clone());
+        }
+        let credentials = actor.credentials.clone();
+        let options = ClientOptions { credentials, total_deadline: 2 * HOLD, ..ClientOptions::default() };
+        let client = Client::connect(&actor.addresses(Feature::Grpc).join(";"), options).await?;
+        Ok(self.0.insert(client).clone())
+    }
+
+    /// The body is empty if the key has no value.
+    pub async fn latest(&mut self, actor: &mut Actor, key: &str) -> anyhow::Result<Vec<u8>> {
+        let found = self.client(actor).await?.key_reader().latest(actor.topic.name(), key).await?;
+        Ok(found.map(|message| message.body.to_vec()).unwrap_or_default())
+    }
+}
+
+/// Returns a producer that responds to the checks of all writers' half messages.
+pub fn checking_producer(client: &Client, context: &Arc<Context>) -> TransactionalProducer {
+    let context = Arc::clone(context);
+    client.transactional_producer([Topic::Payments.name()], move |half: &ReceivedHalf| {
+        let mut accounts = context.accounts.lock();
+        let Some(number) = accounts.identify(&half.body, "") else { return Outcome::Unknown };
+        if matches!(accounts.message(number).outcome, accounts::Outcome::Withdrawn(_)) {
+            return Outcome::Rollback;
+        }
+        accounts.commit(number, context.now());
+        Outcome::Commit
+    })
+}
+
+#[derive(Default)]
+pub struct GrpcWriter {
+    sdk: Sdk,
+    producer: Option<Producer>,
+    transactional: Option<TransactionalProducer>,
+    transaction: Option<Transaction>,
+    recall_handle: String,
+}
+
+impl Writer for GrpcWriter {
+    async fn send(&mut self, actor: &mut Actor, request: &Request) -> anyhow::Result<()> {
+        let (client, topic) = (self.sdk.client(actor).await?, actor.topic);
+        let mut messages = Vec::new();
+        for (number, body) in &request.messages {
+            let mut message = match body.is_empty() {
+                true => Message::tombstone(topic.name(), &request.key),
+                false => Message::new(topic.name(), body.clone()).key(&request.key).tag(request.tag),
+            };
+            message.id = (!request.is_auto_batched).then(|| message_id(*number));
+            message.message_group = (topic == Topic::Orders).then(|| request.key.clone());
+            message.deliver_at = request.deliver_at;
+            messages.push(message);
+        }
+        if topic == Topic::Payments {
+            let producer =
+                self.transactional.get_or_insert_with(|| checking_producer(&client, &actor.context));
+            self.transaction = Some(producer.send(messages.remove(0)).await?);
+        } else if request.is_auto_batched {
+            let producer = client.batching_producer().batch_messages(3).build()?;
+            for message in messages {
+                drop(producer.enqueue(message).await?);
+            }
+            producer.close().await?;
+        } else {
+            let mut receipts =
+                self.producer.get_or_insert_with(|| client.producer()).send_many(messages).await?;
+            self.recall_handle = receipts.pop().context("no receipt")?.recall_handle;
+        }
+        Ok(())
+    }
+
+    async fn decide(&mut self, actor: &mut Actor, decision: Decision) -> anyhow::Result<()> {
+        match decision {
+            Decision::Commit => self.transaction.as_ref().context("no transaction")?.commit().await?,
+            Decision::Abort => self.transaction.as_ref().context("no transaction")?.rollback().await?,
+            Decision::Recall => {
+                let producer = self.producer.as_ref().context("nothing was sent")?;
+                producer.recall(actor.topic.name(), &self.recall_handle).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn disconnect(&mut self) {}
+}
+
+fn delivery(message: &ReceivedMessage) -> Delivery {
+    let position = format!("{}:{}:{}", message.broker, message.queue_id, message.queue_offset);
+    Delivery { body: message.body.to_vec(), key: message.keys.join(" "), position: Some(position) }
+}
+
+#[derive(Default)]
+pub struct SimpleReader {
+    consumer: Option<SimpleConsumer>,
+    held: Vec<ReceivedMessage>,
+}
+
+impl Reader for SimpleReader {
+    async fn poll(&mut self, actor: &mut Actor) -> anyhow::Result<Vec<Delivery>> {
+        let consumer = match &mut self.consumer {
+            Some(consumer) => consumer,
+            none => {
+                let options =
+                    ConsumerOptions::new(&actor.name).await_duration(POLL).invisible_duration(LEASE);
+                let options = options.subscribe(actor.topic.name(), actor.tag.unwrap_or("*"));
+                none.insert(Sdk::default().client(actor).await?.simple_consumer(options))
+            }
+        };
+        self.held = consumer.receive(32).await?;
+        Ok(self.held.iter().map(delivery).collect())
+    }
+
+    /// A rejected message returns when its lease ends.
+    async fn settle(&mut self, _: &mut Actor, how: Settlement) -> anyhow::Result<()> {
+        if let (Some(consumer), Settlement::Ack) = (&self.consumer, how) {
+            consumer.ack_many(&self.held).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        *self = Self::default();
+    }
+}
+
+#[derive(Default)]
+pub struct StreamReader {
+    held: Vec<ledgermq_client::Delivery>,
+    stream: Option<MessageStream>,
+}
+
+impl Reader for StreamReader {
+    async fn poll(&mut self, actor: &mut Actor) -> anyhow::Result<Vec<Delivery>> {
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            none => {
+                let consumer = Sdk::default().client(actor).await?.consumer(&actor.name);
+                let consumer = consumer.subscribe_tags(actor.topic.name(), actor.tag.unwrap_or("*"));
+                none.insert(consumer.lease(LEASE).retry_delay(RETRY_DELAY).stream().await?)
+            }
+        };
+        let (mut held, mut wait) = (Vec::new(), POLL);
+        while let Ok(next) = timeout(wait, stream.try_next()).await {
+            held.push(next?.context("the stream has ended")?);
+            wait = Duration::ZERO;
+        }
+        self.held = held;
+        Ok(self.held.iter().map(|message| delivery(message)).collect())
+    }
+
+    async fn settle(&mut self, _: &mut Actor, how: Settlement) -> anyhow::Result<()> {
+        let held = std::mem::take(&mut self.held).into_iter();
+        let confirmations: Vec<_> =
+            held.map(|it| if how == Settlement::Ack { it.ack() } else { it.retry() }).collect();
+        for confirmation in confirmations {
+            confirmation.await?;
+        }
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        *self = Self::default();
+    }
+}

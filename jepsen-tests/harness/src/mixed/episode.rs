@@ -1,0 +1,138 @@
+//! One run: a cluster, its clients, the steps, and the wait until nothing is owed.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use ledgermq_checkers::accounts::Fault;
+use ledgermq_cluster::{Cluster, ClusterPlan, Remoting};
+use tokio::task::JoinSet;
+
+use super::clients::grpc::checking_producer;
+use super::context::{Context, has_users};
+use super::features::{Feature, Features};
+use super::operator::{Operator, schedule};
+use super::{readers, writers};
+use crate::operate::site::{Shell, Site, administrator};
+
+const BROKER_SETTINGS: [&str; 5] = [
+    "topics.retention_check_ms=500",
+    "transactions.timeout_ms=2000",
+    "transactions.check_interval_ms=1000",
+    "transactions.checks_max=1000",
+    "failover.drain_ms=500",
+];
+
+pub struct Settings {
+    pub binary: PathBuf,
+    pub duration: Duration,
+    pub timeout: Duration,
+}
+
+/// An error means that the cluster could not be set up. Any later failure is a violation in the accounts.
+pub async fn run(
+    seed: u64,
+    features: &Features,
+    settings: &Settings,
+    dir: &Path,
+) -> anyhow::Result<Arc<Context>> {
+    let site = start(seed, features, settings, dir)?;
+    let context = Arc::new(Context::new(seed, features.clone(), &site.cluster)?);
+    context
+        .exercised
+        .lock()
+        .extend(features.intersection(&[Feature::TwoGroups, Feature::FourThreads].into()));
+    let mut operator = Operator::new(site, &context);
+    operator.prepare().await.with_context(|| format!("cannot set up the cluster in {}", dir.display()))?;
+    context.events.lock().clear();
+    if let Err(error) = exercise(&mut operator, &context, settings).await {
+        context.accounts.lock().report(Fault::Stalled, "the cluster", format!("{error:#}"));
+    }
+    Ok(context)
+}
+
+fn start(seed: u64, features: &Features, settings: &Settings, dir: &Path) -> anyhow::Result<Site> {
+    // Each claimed port holds a file descriptor, and the previous run has ended.
+    ledgermq_cluster::release_ports();
+    let groups = if features.contains(&Feature::TwoGroups) { 2 } else { 1 };
+    let faulty_network = features.contains(&Feature::SlowLink);
+    let mut plan = ClusterPlan {
+        nameservers: 0,
+        groups,
+        auto_create_topics: false,
+        worker_threads: if features.contains(&Feature::FourThreads) { 4 } else { 1 },
+        segment_size_bytes: 32 << 20,
+        broker_settings: BROKER_SETTINGS.map(str::to_owned).into(),
+        administrator: has_users(features).then(administrator),
+        faulty_network,
+        network_seed: seed,
+        remoting: Remoting::Free,
+        web: true,
+        kafka: true,
+        mqtt: true,
+        ..ClusterPlan::new(&settings.binary, dir)
+    };
+    plan.tolerate_pauses();
+    let cluster = Cluster::start(plan).context(match faulty_network {
+        true => "cannot start a cluster in network namespaces; `--without slow-link` needs none",
+        false => "cannot start a cluster",
+    })?;
+    let shell =
+        Shell { binary: settings.binary.clone(), log: dir.join("commands.log"), timeout: settings.timeout };
+    Ok(Site::new(cluster, shell, groups))
+}
+
+async fn exercise(
+    operator: &mut Operator,
+    context: &Arc<Context>,
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    let client = operator.site.connect(&operator.site.access_points()?).await?;
+    let _checker = context.has(Feature::Transactions).then(|| checking_producer(&client, context));
+    let (mut reading, mut writing) = (JoinSet::new(), JoinSet::new());
+    context.topics().into_iter().for_each(|topic| readers::start(context, topic, &mut reading));
+    wait_for_clients(&mut operator.site, context, Duration::ZERO).await?;
+    context.topics().into_iter().for_each(|topic| writers::start(context, topic, &mut writing));
+
+    let began = context.now();
+    for (at, feature) in schedule(context, settings.duration) {
+        operator.wait((began + at).saturating_sub(context.now())).await?;
+        operator.step(at, feature).await.with_context(|| format!("step {feature}"))?;
+    }
+    let rest = (began + settings.duration).saturating_sub(context.now());
+    operator.wait(rest.max(Duration::from_secs(2))).await?;
+
+    let calm_from = context.now();
+    context.is_calm.store(true, Ordering::Relaxed);
+    context.log("", "the faults are over");
+    wait_for_clients(&mut operator.site, context, calm_from).await?;
+    let finished =
+        operator.site.supervised(tokio::time::timeout(settings.timeout, writing.join_all())).await?;
+    finished.context("a writer gets no acknowledgement")?;
+    let (mut fewest, mut progressed_at) = (usize::MAX, context.now());
+    while fewest > 0 && context.now() < progressed_at + settings.timeout {
+        operator.wait(Duration::from_secs(1)).await?;
+        let violations = context.accounts.lock().audit().violations;
+        let missing = violations.iter().filter(|violation| violation.fault == Fault::Missing).count();
+        if missing < fewest {
+            (fewest, progressed_at) = (missing, context.now());
+        }
+    }
+    Ok(())
+}
+
+/// Waits until every client has completed an operation that began at `since` or later.
+async fn wait_for_clients(site: &mut Site, context: &Context, since: Duration) -> anyhow::Result<()> {
+    site.until("every client to make progress", async |_| {
+        for (name, progress) in context.progress.lock().iter() {
+            // A dead-letter topic exists only from its first message on.
+            if progress.succeeded_at < Some(since) && !name.contains(readers::DEAD_LETTER_ROLE) {
+                bail!("{name} last failed {}", progress.last_error);
+            }
+        }
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,253 @@
+//! The features that a run can combine, and how a seed chooses among them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use clap::ValueEnum;
+use ledgermq_faultnet::Dice;
+
+use self::Feature::*;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Feature {
+    /// Writers and readers with the Rust SDK.
+    Grpc,
+    /// RocketMQ 4 producers and pull consumers.
+    Remoting,
+    /// Idempotent Kafka producers, and consumers that commit offsets.
+    Kafka,
+    /// MQTT publishers and persistent sessions.
+    Mqtt,
+    /// Writers and readers with the HTTP API.
+    Http,
+    /// Requests with up to 24 messages.
+    Batches,
+    /// The SDK's batching producer.
+    AutoBatching,
+    /// Compressed bodies and record batches.
+    Compression,
+    /// Bodies with every byte value.
+    Binary,
+    /// A FIFO topic with FIFO consumer groups.
+    Fifo,
+    /// A topic of delayed messages.
+    Delays,
+    /// Delayed messages are recalled, and some are sent again.
+    Recalls,
+    /// Half messages, which the producer or a check decides.
+    Transactions,
+    /// Committed and aborted Kafka transactions.
+    KafkaTransactions,
+    /// A compacted topic, and reads of the latest value.
+    Keys,
+    /// Keys are deleted.
+    Tombstones,
+    /// Compaction runs every second.
+    Compaction,
+    /// Retained MQTT messages.
+    Retained,
+    /// Shared MQTT subscriptions with two members.
+    Shares,
+    /// MQTT at QoS 2 instead of QoS 1.
+    Qos2,
+    /// The SDK's stream consumer.
+    Streams,
+    /// Readers select a tag.
+    Filters,
+    /// Readers reject deliveries.
+    Nacks,
+    /// A reader moves messages to the dead letters, where another one consumes them.
+    DeadLetters,
+    /// Readers stop for seconds.
+    Offline,
+    /// Readers lose their connections with deliveries in flight.
+    Reconnects,
+    /// Acknowledged sends are repeated at once, also message by message.
+    Retries,
+    /// Sends and acknowledgements are repeated seconds later.
+    LateRequests,
+    /// The cluster starts with two broker groups.
+    TwoGroups,
+    /// Each broker has four worker threads instead of one.
+    FourThreads,
+    /// An existing topic is created again.
+    CreateAgain,
+    /// A topic has fewer write queues, or a read-only broker group, for a while.
+    Configure,
+    /// A topic gets more queues.
+    Grow,
+    /// Topics begin in one broker group and are spread.
+    Spread,
+    /// A topic is deleted and created again.
+    Recreate,
+    /// A topic is unbound from MQTT and bound again.
+    Rebind,
+    /// A consumer group is reset to the beginning or the end.
+    Reset,
+    /// A topic has a retention of two seconds for a while.
+    Retention,
+    /// A quota paces or rejects clients for a while.
+    Quotas,
+    /// A user is disabled for a while.
+    DisableUser,
+    /// A user has another password for a while.
+    ChangePassword,
+    /// A rule denies reading a topic for a while.
+    DenyRule,
+    /// A broker group is added.
+    AddGroup,
+    /// The cluster is restored from a backup that lacks the last seconds.
+    Restore,
+    /// The cluster is recovered from a survivor that lacks the last seconds.
+    Recover,
+    /// Brokers are killed, also during a command.
+    Kills,
+    /// A broker is frozen.
+    Freezes,
+    /// A broker loses its disk.
+    LostDisk,
+    /// The links of a broker are slow. Requires root and /dev/net/tun.
+    SlowLink,
+}
+
+pub type Features = BTreeSet<Feature>;
+
+/// Combinations with a known fault that is not fixed yet. A seed that draws one omits its last feature.
+pub const KNOWN_FAULTS: &[(&[Feature], &str)] = &[
+    (&[Spread, Shares], "a share skips the first messages of a new broker group"),
+    (
+        &[Spread, Keys],
+        "a retry across a spread replaces a newer value, and the new queues get their policy late",
+    ),
+    (&[Spread, CreateAgain], "creating a topic again puts it into other broker groups without its settings"),
+    (
+        &[AddGroup, CreateAgain],
+        "creating a topic again puts it into the new broker group without its settings",
+    ),
+    (&[Shares, DenyRule], "the waiting poll of a share delivers after a Deny"),
+];
+
+const PROTOCOLS: [Feature; 5] = [Grpc, Remoting, Kafka, Mqtt, Http];
+
+impl Feature {
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
+    }
+
+    /// Whether the operator or a fault causes it at a point of the run.
+    pub fn is_step(self) -> bool {
+        self >= CreateAgain
+    }
+
+    /// It needs one of these.
+    pub fn prerequisites(self) -> &'static [Self] {
+        match self {
+            Grpc | Remoting | Kafka | Mqtt | Http => &[],
+            AutoBatching | Streams => &[Grpc],
+            Compression => &[Remoting, Kafka],
+            Fifo | Delays | Transactions | Nacks | Reset => &[Grpc, Http],
+            Recalls => &[Delays],
+            KafkaTransactions => &[Kafka],
+            Keys | Retries | LateRequests => &[Grpc, Remoting, Kafka, Http],
+            Filters => &[Grpc, Remoting, Mqtt, Http],
+            Tombstones | Compaction => &[Keys],
+            Retained | Shares | Qos2 | Rebind => &[Mqtt],
+            DeadLetters => &[Http],
+            Spread => &[TwoGroups, AddGroup],
+            _ => &PROTOCOLS,
+        }
+    }
+
+    pub fn works_with(self, features: &Features) -> bool {
+        self.prerequisites().is_empty() || self.prerequisites().iter().any(|it| features.contains(it))
+    }
+
+    fn percent(self) -> u64 {
+        match self {
+            Grpc | Remoting | Kafka | Mqtt | Http | Recalls | Tombstones | Compaction => 70,
+            Spread | Rebind => 40,
+            _ if self.is_step() => 25,
+            _ => 50,
+        }
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+/// Each purpose has its own random numbers, so that removing a feature leaves the choices of the others unchanged.
+pub fn dice(seed: u64, purpose: &str) -> Dice {
+    Dice::new(purpose.bytes().fold(seed, |state, byte| Dice::new(state).below(u64::MAX) ^ u64::from(byte)))
+}
+
+/// The result is empty only if `without` has every protocol.
+pub fn draw(seed: u64, without: &[Feature]) -> Features {
+    let allowed = || Feature::all().filter(|feature| !without.contains(feature));
+    let mut features: Features =
+        allowed().filter(|it| dice(seed, &it.to_string()).below(100) < it.percent()).collect();
+    if !PROTOCOLS.iter().any(|protocol| features.contains(protocol)) {
+        features.extend(allowed().filter(|feature| PROTOCOLS.contains(feature)));
+    }
+    features = usable(features);
+    for (combination, _) in KNOWN_FAULTS {
+        if combination.iter().all(|feature| features.contains(feature)) {
+            features.retain(|feature| Some(feature) != combination.last());
+        }
+    }
+    usable(features)
+}
+
+/// Removes the features whose prerequisites are missing.
+pub fn usable(mut features: Features) -> Features {
+    while let Some(feature) = features.iter().copied().find(|feature| !feature.works_with(&features)) {
+        features.remove(&feature);
+    }
+    features
+}
+
+/// As `--features` takes them.
+pub fn list<'a>(features: impl IntoIterator<Item = &'a Feature>) -> String {
+    features.into_iter().map(Feature::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Removes ever smaller runs of features while the rest still fails.
+pub async fn shrink(
+    mut features: Features,
+    mut fails: impl AsyncFnMut(&Features) -> anyhow::Result<bool>,
+) -> anyhow::Result<Features> {
+    let (mut size, mut tried) = (features.len(), BTreeSet::from([Features::new(), features.clone()]));
+    while size > 1 {
+        size = size.div_ceil(3);
+        for removed in Vec::from_iter(features.clone()).rchunks(size) {
+            let rest = usable(features.iter().copied().filter(|it| !removed.contains(it)).collect());
+            if tried.insert(rest.clone()) && fails(&rest).await? {
+                features = rest;
+            }
+        }
+    }
+    Ok(features)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_draw_every_pair_of_features_except_the_known_faults() {
+        let drawn: Vec<Features> = (0..400).map(|seed| draw(seed, &[])).collect();
+        assert!(drawn.iter().all(|features| !features.is_empty()));
+        for (a, b) in Feature::all().flat_map(|a| Feature::all().map(move |b| (a, b))) {
+            let is_known = KNOWN_FAULTS.iter().any(|(known, _)| known.iter().all(|it| [a, b].contains(it)));
+            assert_eq!(drawn.iter().any(|it| it.contains(&a) && it.contains(&b)), !is_known, "{a} with {b}");
+        }
+    }
+
+    #[tokio::test]
+    async fn shrinking_keeps_the_causes_and_their_prerequisites() {
+        let fails = async |it: &Features| Ok(it.contains(&Shares) && it.contains(&Kills));
+        assert_eq!(list(&shrink(Feature::all().collect(), fails).await.unwrap()), "mqtt,shares,kills");
+    }
+}

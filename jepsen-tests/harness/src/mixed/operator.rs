@@ -1,0 +1,379 @@
+//! The steps of a run: administration by the command line, and faults. Each enters its documented effect in the
+//! accounts.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use ledgermq_checkers::accounts::{Change, Clients, Effect, Reason};
+use ledgermq_cluster::Member::Broker;
+use ledgermq_faultnet::{Dice, Link};
+use tokio::time::sleep;
+
+use super::context::{Context, READER, Topic, WRITER, has_users, password};
+use super::features::{self, Feature};
+use super::readers::lease_groups;
+use crate::operate::files;
+use crate::operate::plan::Interruption;
+use crate::operate::site::{Site, group_name};
+
+/// How long a temporary condition lasts.
+const HOLD: Duration = Duration::from_millis(2_500);
+/// For a change of a user to reach every node.
+const PROPAGATION: Duration = Duration::from_secs(1);
+const SHORT_RETENTION: Duration = Duration::from_secs(2);
+const NODES: [u64; 3] = [1, 2, 3];
+
+/// Returns the steps with their earliest times. Each step feature occurs once in every started minute.
+pub fn schedule(context: &Context, duration: Duration) -> Vec<(Duration, Feature)> {
+    let mut steps = Vec::new();
+    for feature in context.features.iter().copied().filter(|feature| feature.is_step()) {
+        let mut dice = features::dice(context.seed, &format!("times of {feature}"));
+        let (count, percent) = match feature {
+            Feature::AddGroup => (1, 10..40),
+            Feature::Spread => (1, 40..90),
+            _ => (duration.as_secs().div_ceil(60), 10..90),
+        };
+        let mut time = || duration * (percent.start + dice.below(percent.end - percent.start)) as u32 / 100;
+        steps.extend((0..count).map(|_| (time(), feature)));
+    }
+    steps.sort();
+    steps
+}
+
+pub struct Operator {
+    pub site: Site,
+    context: Arc<Context>,
+    dice: Dice,
+    /// In each broker group, by topic.
+    queues: BTreeMap<&'static str, u64>,
+    is_spread: bool,
+}
+
+impl Operator {
+    pub fn new(site: Site, context: &Arc<Context>) -> Self {
+        let queues = context.topics().iter().map(|topic| (topic.name(), 2)).collect();
+        let (dice, is_spread) = (Dice::new(context.seed), !context.has(Feature::Spread));
+        Self { site, context: Arc::clone(context), dice, queues, is_spread }
+    }
+
+    /// Creates the users, topics and consumer groups.
+    pub async fn prepare(&mut self) -> anyhow::Result<()> {
+        self.site.wait_healthy().await?;
+        if has_users(&self.context.features) {
+            for user in [WRITER, READER] {
+                self.set_password("create", user, &password(user)).await?;
+                self.admin(&format!("acl create {user} --resources * --actions Pub,Sub")).await?;
+            }
+        }
+        for topic in self.context.topics() {
+            self.create(topic).await?;
+            self.apply_settings(topic).await?;
+            if topic.is_bound() && self.context.has(Feature::Mqtt) {
+                self.admin(&format!("mqtt bind {}", topic.name())).await?;
+            }
+            for group in lease_groups(&self.context, topic) {
+                self.admin(&format!(
+                    "group set {group} --max-attempts 1000 --fifo {}",
+                    topic == Topic::Orders
+                ))
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn step(&mut self, at: Duration, feature: Feature) -> anyhow::Result<()> {
+        self.dice = features::dice(self.context.seed, &format!("{feature} at {at:?}"));
+        // All protocols meet in `events`, so it gets at least half of the steps.
+        let any = self.choose(&self.context.topics());
+        let (topic, user) = (self.choose(&[Topic::Events, any]), self.choose(&[READER, READER, WRITER]));
+        let Broker(leader) = self.site.cluster.wait_leader(1, self.site.shell.timeout).await? else {
+            bail!("the leader is not a broker")
+        };
+        let node = self.choose(&[1, 2, 3, leader, leader]);
+        match feature {
+            Feature::CreateAgain => self.create(topic).await?,
+            Feature::Configure => self.configure(topic).await?,
+            Feature::Grow => {
+                let queues = self.queues[topic.name()] + self.choose(&[1, 2]);
+                self.queues.insert(topic.name(), queues);
+                self.move_keys(topic, &format!("topic update {} --queues {queues}", topic.name())).await?;
+            }
+            Feature::Spread => {
+                self.is_spread = true;
+                for topic in self.context.topics() {
+                    self.move_keys(topic, &format!("topic spread {}", topic.name())).await?;
+                }
+            }
+            Feature::Recreate => self.recreate(topic).await?,
+            Feature::Rebind => self.rebind().await?,
+            Feature::Reset => self.reset(topic).await?,
+            Feature::Retention => {
+                self.expire(if topic == Topic::Table { Topic::Events } else { topic }).await?
+            }
+            Feature::Quotas => {
+                let (direction, mode) =
+                    self.choose(&[("produce", "pace"), ("produce", "reject"), ("consume", "pace")]);
+                let rule = format!("{direction}:topic:{}", topic.name());
+                self.admin(&format!("quota set {rule} --messages 5 --mode {mode}")).await?;
+                self.wait(HOLD).await?;
+                self.admin(&format!("quota delete {rule}")).await?;
+            }
+            Feature::DisableUser => {
+                self.admin(&format!("user update {user} --status disable")).await?;
+                self.hold_ban(user, None).await?;
+                self.admin(&format!("user update {user} --status enable")).await?;
+            }
+            Feature::ChangePassword => {
+                self.set_password("update", user, "a-secret-that-no-client-has").await?;
+                self.hold_ban(user, None).await?;
+                self.set_password("update", user, &password(user)).await?;
+            }
+            Feature::DenyRule => self.deny(topic).await?,
+            Feature::AddGroup => self.add_group().await?,
+            Feature::Restore => self.restore().await?,
+            Feature::Recover => self.recover(node).await?,
+            Feature::Kills | Feature::LostDisk => {
+                let is_all = feature == Feature::Kills && self.dice.below(4) == 0;
+                let nodes = if is_all { NODES.to_vec() } else { vec![node] };
+                self.kill(&nodes, feature == Feature::LostDisk)?;
+                self.wait(HOLD / 2).await?;
+                self.start(&nodes)?;
+            }
+            Feature::Freezes => {
+                self.context.log("", format!("node {node} is frozen for {:?}", 2 * HOLD));
+                self.site.cluster.pause(Broker(node))?;
+                self.wait(2 * HOLD).await?;
+                self.site.cluster.resume(Broker(node))?;
+            }
+            Feature::SlowLink => self.slow_links(node).await?,
+            other => bail!("{other} is not a step"),
+        }
+        self.context.exercised.lock().insert(feature);
+        self.site.wait_healthy().await.map(drop)
+    }
+
+    async fn create(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let (name, group) = (topic.name(), if self.is_spread { "" } else { "--group group-1" });
+        self.admin(&format!(
+            "topic create {name} --type {} --queues {} {group}",
+            topic.message_type(),
+            self.queues[name]
+        ))
+        .await
+    }
+
+    async fn apply_settings(&mut self, topic: Topic) -> anyhow::Result<()> {
+        if topic == Topic::Table {
+            let lag = if self.context.uses(Feature::Compaction) { "max.compaction.lag.ms=1000" } else { "" };
+            self.admin(&format!("topic set table cleanup.policy=compact {lag}")).await?;
+        }
+        Ok(())
+    }
+
+    async fn configure(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let (name, began) = (topic.name(), self.context.now());
+        let (option, during, after) =
+            self.choose(&[("--write-queues", 1, self.queues[name]), ("--group group-1 --perm", 4, 6)]);
+        self.admin(&format!("topic configure {name} {option} {during}")).await?;
+        self.wait(HOLD).await?;
+        self.admin(&format!("topic configure {name} {option} {after}")).await?;
+        self.record(self.since(began, Effect::MovesKeys, topic));
+        Ok(())
+    }
+
+    /// Runs a command that changes the queues of a topic. With `kills`, a node may die meanwhile.
+    async fn move_keys(&mut self, topic: Topic, command: &str) -> anyhow::Result<()> {
+        let (began, node, after_ms) = (self.context.now(), self.choose(&NODES), self.dice.below(200));
+        let kill = (self.dice.below(2) == 0 && self.context.has(Feature::Kills))
+            .then_some(Interruption { node, after_ms });
+        let note = kill.map(|_| format!(", while node {node} is killed")).unwrap_or_default();
+        self.context.log("", format!("admin {command}{note}"));
+        self.site.admin_with_kill(&Vec::from_iter(command.split_whitespace()), kill).await?;
+        self.site.wait_healthy().await?;
+        self.record(self.since(began, Effect::MovesKeys, topic));
+        Ok(())
+    }
+
+    async fn recreate(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let context = Arc::clone(&self.context);
+        let mut deletions = context.deletions.write().await;
+        *deletions += 1;
+        context.topics_with_gaps.lock().push(topic);
+        self.admin(&format!("topic delete {}", topic.name())).await?;
+        self.create(topic).await?;
+        self.apply_settings(topic).await?;
+        self.record(self.since(Duration::ZERO, Effect::Ends(Reason::TopicDeleted), topic));
+        Ok(())
+    }
+
+    /// While the topic is unbound, no message passes between MQTT and the other protocols.
+    async fn rebind(&mut self) -> anyhow::Result<()> {
+        let began = self.context.now();
+        self.admin("mqtt unbind events").await?;
+        self.wait(HOLD).await?;
+        self.admin("mqtt bind events").await?;
+        let (mqtt, others) = (Clients::Only("mqtt".into()), Clients::Except("mqtt".into()));
+        let unbound = self.since(began, Effect::Ends(Reason::Unbound), Topic::Events);
+        self.record(Change { effect: Effect::MovesKeys, ..unbound.clone() });
+        self.record(Change { writers: mqtt.clone(), subscribers: others.clone(), ..unbound.clone() });
+        self.record(Change { writers: others, subscribers: mqtt, ..unbound });
+        Ok(())
+    }
+
+    async fn reset(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let (group, to) =
+            (self.choose(&lease_groups(&self.context, topic)), self.choose(&["beginning", "end"]));
+        self.admin(&format!("group reset {group} {} --to {to}", topic.name())).await?;
+        if to == "end" {
+            let skipped = self.since(Duration::ZERO, Effect::Ends(Reason::SkippedByReset), topic);
+            self.record(Change { subscribers: Clients::Only(group), ..skipped });
+        }
+        Ok(())
+    }
+
+    /// An MQTT session must get its messages, or be told that it has ended.
+    async fn expire(&mut self, topic: Topic) -> anyhow::Result<()> {
+        self.context.topics_with_gaps.lock().push(topic);
+        self.admin(&format!("topic set {} retention.ms={}", topic.name(), SHORT_RETENTION.as_millis()))
+            .await?;
+        self.wait(HOLD).await?;
+        self.admin(&format!("topic set {} retention.ms=", topic.name())).await?;
+        let mut expired = self.since(Duration::ZERO, Effect::Ends(Reason::Expired), topic);
+        expired.period.end -= SHORT_RETENTION;
+        self.record(Change { subscribers: Clients::Except("mqtt-reader".into()), ..expired });
+        Ok(())
+    }
+
+    /// An MQTT session skips the messages that a rule denies.
+    async fn deny(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let rule = format!("{READER} --resources Topic:{}", topic.name());
+        self.admin(&format!("acl create {rule} --actions Sub --decision Deny")).await?;
+        self.hold_ban(READER, Some(topic)).await?;
+        self.admin(&format!("acl delete {rule}")).await?;
+        self.wait(PROPAGATION).await?;
+        let denied = self.since(Duration::ZERO, Effect::Ends(Reason::Denied), topic);
+        self.record(Change { subscribers: Clients::Only("mqtt-reader".into()), ..denied });
+        Ok(())
+    }
+
+    async fn hold_ban(&mut self, user: &str, topic: Option<Topic>) -> anyhow::Result<()> {
+        let from = self.context.now() + PROPAGATION;
+        self.wait(HOLD).await?;
+        let effect = if user == READER { Effect::ForbidsReading } else { Effect::ForbidsWriting };
+        self.record(Change::new(effect, topic.map(Topic::name), from..self.context.now()));
+        Ok(())
+    }
+
+    async fn set_password(&mut self, verb: &str, user: &str, password: &str) -> anyhow::Result<()> {
+        let file = self.site.cluster.dir().join("password").display().to_string();
+        std::fs::write(&file, password)?;
+        self.context.log("", format!("admin user {verb} {user} --password-file"));
+        self.site.admin(&["user", verb, user, "--password-file", &file]).await
+    }
+
+    async fn add_group(&mut self) -> anyhow::Result<()> {
+        let id = self.site.groups + 1;
+        self.site.cluster.configure_standby_group(id, &group_name(id))?;
+        self.context.log("", "the nodes restart one by one");
+        self.site.roll(NODES.map(Broker).into()).await?;
+        self.admin(&format!("cluster add-group {}", group_name(id))).await?;
+        self.site.groups = id;
+        Ok(())
+    }
+
+    async fn restore(&mut self) -> anyhow::Result<()> {
+        let began = self.context.now();
+        let backup =
+            self.site.cluster.dir().join(format!("backup-{}", began.as_millis())).display().to_string();
+        self.context.log("", "admin backup");
+        self.site.admin(&["backup", "--to", &backup]).await?;
+        self.wait(HOLD).await?;
+        self.kill(&NODES, true)?;
+        self.begin_history(1, &["restore", "--from", &backup], began).await
+    }
+
+    async fn recover(&mut self, survivor: u64) -> anyhow::Result<()> {
+        let began = self.context.now();
+        // After this wait, the survivor has everything that was acknowledged before it.
+        self.site.wait_healthy().await?;
+        self.kill(&[survivor], false)?;
+        self.wait(HOLD).await?;
+        self.kill(&Vec::from_iter(NODES.into_iter().filter(|node| *node != survivor)), true)?;
+        self.begin_history(survivor, &["recover", "--yes"], began).await
+    }
+
+    /// Runs an offline command on the first node of a history that may lack everything since `lost_from`.
+    async fn begin_history(
+        &mut self,
+        first: u64,
+        command: &[&str],
+        lost_from: Duration,
+    ) -> anyhow::Result<()> {
+        self.context.log("", format!("{} on node {first}", command[0]));
+        let config = self.site.cluster.config_path(Broker(first)).display().to_string();
+        self.site.shell.run(&[command, &["--config", &config]].concat()).await?;
+        self.record(Change::new(Effect::Ends(Reason::LostTail), None, self.until_now(lost_from)));
+        let mut nodes = NODES;
+        nodes.sort_by_key(|node| *node != first);
+        self.start(&nodes)
+    }
+
+    async fn slow_links(&mut self, node: u64) -> anyhow::Result<()> {
+        self.context.log("", format!("the links of node {node} are slow for {:?}", 2 * HOLD));
+        let (host, mut links) = (self.site.cluster.host(Broker(node))?, self.site.cluster.links()?);
+        let slow = Link { delay: Duration::from_millis(150), bytes_per_second: 100_000, ..Link::default() };
+        let hosts = Vec::from_iter(0..=NODES.len());
+        for other in hosts.iter().copied().filter(|other| *other != host) {
+            links.set(&[(host, other, slow), (other, host, slow)])?;
+        }
+        sleep(2 * HOLD).await;
+        ensure!(links.counters(&hosts)?.values().any(|link| link.delayed > 0), "no packet was delayed");
+        links.heal()
+    }
+
+    fn kill(&mut self, nodes: &[u64], loses_disks: bool) -> anyhow::Result<()> {
+        self.context.log(
+            "",
+            format!("nodes {nodes:?} are killed{}", if loses_disks { " and lose their disks" } else { "" }),
+        );
+        nodes.iter().try_for_each(|node| self.site.kill(*node).map(drop))?;
+        for node in nodes.iter().filter(|_| loses_disks) {
+            files::empty(&self.site.cluster.data_dir(Broker(*node)))?;
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, nodes: &[u64]) -> anyhow::Result<()> {
+        self.context.log("", format!("nodes {nodes:?} start"));
+        nodes.iter().try_for_each(|node| self.site.start(Broker(*node)))
+    }
+
+    async fn admin(&mut self, command: &str) -> anyhow::Result<()> {
+        self.context.log("", format!("admin {}", command.trim()));
+        self.site.admin(&Vec::from_iter(command.split_whitespace())).await
+    }
+
+    pub async fn wait(&mut self, time: Duration) -> anyhow::Result<()> {
+        self.site.supervised(sleep(time)).await
+    }
+
+    fn choose<T: Clone>(&mut self, options: &[T]) -> T {
+        options[self.dice.below(options.len() as u64) as usize].clone()
+    }
+
+    fn until_now(&self, from: Duration) -> Range<Duration> {
+        from..self.context.now()
+    }
+
+    fn since(&self, from: Duration, effect: Effect, topic: Topic) -> Change {
+        Change::new(effect, Some(topic.name()), self.until_now(from))
+    }
+
+    fn record(&self, change: Change) {
+        self.context.accounts.lock().change(change);
+    }
+}
