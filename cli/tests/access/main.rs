@@ -14,6 +14,7 @@ mod node_calls;
 mod passwords;
 mod quotas;
 mod remoting;
+mod request_memory;
 mod tables;
 
 use std::future::Future;

@@ -21,6 +21,7 @@
 //! | `authority` | rewrites header blocks of connections whose authority is a list |
 //! | `server_name` | the TLS handshake of clients whose server name is a list, and what a client offers |
 //! | `limits` | every bound of this crate |
+//! | `request_memory` | the memory that the unfinished requests of all ports share |
 //! | `open_files` | the process's limit on file descriptors |
 //!
 //! | Failure | What happens |
@@ -41,6 +42,7 @@ mod certificate;
 mod expiry;
 mod limits;
 mod open_files;
+mod request_memory;
 mod server_name;
 mod stream;
 
@@ -50,4 +52,5 @@ pub use certificate::{CertificateError, CertificateSource, TlsMode};
 pub use expiry::ServedCertificate;
 pub use limits::ListenerLimits;
 pub use open_files::raise_open_file_limit;
+pub use request_memory::{MemoryExhausted, REQUEST_MEMORY_BYTES_MAX, RequestMemory, Reservation};
 pub use stream::{ClientConnectInfo, ClientStream, ResetWatch};

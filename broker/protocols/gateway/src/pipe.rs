@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
+use ledgermq_listener::Reservation;
 use ledgermq_peers::{ByteStream, Connect as _, PeerTls};
 use ledgermq_remoting::codes::response;
 use ledgermq_remoting::frame::{Frame, FrameError, decode};
@@ -19,6 +20,7 @@ pub struct Pipe<S> {
     read: ReadHalf<S>,
     write: WriteHalf<S>,
     input: BytesMut,
+    input_memory: Reservation,
     output: BytesMut,
     /// TLS keeps written bytes until they are flushed.
     is_unflushed: bool,
@@ -27,7 +29,14 @@ pub struct Pipe<S> {
 impl<S: ByteStream> Pipe<S> {
     pub fn new(stream: S) -> Self {
         let (read, write) = tokio::io::split(stream);
-        Self { read, write, input: BytesMut::new(), output: BytesMut::new(), is_unflushed: false }
+        Self {
+            read,
+            write,
+            input: BytesMut::new(),
+            input_memory: Reservation::default(),
+            output: BytesMut::new(),
+            is_unflushed: false,
+        }
     }
 
     pub fn into_stream(self) -> S {
@@ -60,7 +69,12 @@ impl<S: ByteStream> Pipe<S> {
 
     /// Reads or writes once. The end of the stream is an error. Cancel safe.
     pub async fn step(&mut self, may_read: bool) -> io::Result<()> {
-        let Self { read, write, input, output, is_unflushed } = self;
+        let Self { read, write, input, input_memory, output, is_unflushed } = self;
+        // A gateway knows no users, so all its clients share one budget.
+        input_memory
+            .cover(input.len(), true)
+            .inspect_err(|error| tracing::warn!(%error, "closing a connection"))
+            .map_err(io::Error::other)?;
         // An idle connection must not keep the buffers of its longest frames.
         for buffer in [&mut *input, &mut *output] {
             if buffer.is_empty() {

@@ -46,7 +46,7 @@ pub async fn identify(edge: &Edge, context: &mut CallContext, headers: &Metadata
     Ok(())
 }
 
-fn credential(headers: &MetadataMap) -> Presented<'_> {
+pub(crate) fn credential(headers: &MetadataMap) -> Presented<'_> {
     let authorization = text(headers, "authorization");
     match of_basic(authorization) {
         Some(password) => password,

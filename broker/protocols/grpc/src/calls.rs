@@ -35,6 +35,7 @@ use crate::direct::{Access, Call, Work};
 use crate::joining::Joining;
 use crate::reply::Reply;
 use crate::request::{Method, Reading, Request, RequestBody, timed_out};
+use crate::unfinished::Unfinished;
 use crate::{Front, headers};
 
 /// A larger request costs much more than a task.
@@ -54,6 +55,7 @@ pub(crate) struct Calls {
     routes: Routes,
     info: ClientConnectInfo,
     budget: Arc<ResponseBudget>,
+    unfinished: Arc<Unfinished>,
     /// Calls whose body did not arrive with their headers.
     arriving: FuturesUnordered<BoxFuture<'static, Arrived>>,
     joining: Joining,
@@ -68,6 +70,7 @@ impl Calls {
         budget: Arc<ResponseBudget>,
     ) -> Self {
         Self {
+            unfinished: Unfinished::new(front.edge.clone(), info.peer_addr.ip()),
             front,
             routes,
             info,
@@ -89,7 +92,13 @@ impl Calls {
         let mut reading = Reading::new(method, request.into_body());
         match (&mut reading).now_or_never() {
             Some(read) => self.start((call, read, reply)),
-            None => self.arriving.push(Box::pin(arrive(call, reading, reply))),
+            None => {
+                reading.charge_to(self.unfinished.share(|| match &call.access {
+                    Access::Unchecked(headers) => Some(MetadataMap::clone(headers)),
+                    Access::Checked(_) => None,
+                }));
+                self.arriving.push(Box::pin(arrive(call, reading, reply)));
+            }
         }
     }
 
@@ -145,7 +154,9 @@ impl Calls {
         let limit = limit.and_then(|value| headers::parse_grpc_timeout(value.as_bytes()));
         let method = request.uri().path().strip_prefix("/ledgermq.admin.v1.Admin/");
         let budget = method.is_some_and(|method| QUERIES.contains(&method)).then(|| Arc::clone(&self.budget));
-        let response = generated(self.routes.clone(), request.map(RequestBody), budget);
+        let share = self.unfinished.share(|| Some(MetadataMap::from_headers(request.headers().clone())));
+        let response =
+            generated(self.routes.clone(), request.map(|body| RequestBody::new(body, Some(share))), budget);
         tokio::spawn(async move {
             let response = pin!(async {
                 let Some(limit) = limit else { return response.await };

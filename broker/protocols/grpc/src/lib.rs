@@ -51,6 +51,7 @@ mod settings;
 mod status;
 mod tags;
 mod transcode;
+mod unfinished;
 mod validate;
 
 use std::sync::Arc;

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | announces more than the limit | OUT_OF_RANGE, at once |
 //! | is no message, or ends within it | INTERNAL |
-//! | has not ended at the client's deadline | CANCELLED |
+//! | has not ended at the client's deadline, or pauses for a minute | CANCELLED |
+//! | does not fit into the node's request memory | RESOURCE_EXHAUSTED |
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -20,6 +21,7 @@ use ledgermq_proto::rocketmq::{
 use tonic::Status;
 
 use crate::transcode;
+use crate::unfinished::{Progress, Share};
 
 /// The calls that [`crate::direct`] serves.
 #[derive(Clone, Copy)]
@@ -74,7 +76,18 @@ pub(crate) struct Reading {
 
 impl Reading {
     pub fn new(method: Method, body: RecvStream) -> Self {
-        Self { method, body: RequestBody(body), deframer: Deframer::default(), request: None, bytes: 0 }
+        Self {
+            method,
+            body: RequestBody::new(body, None),
+            deframer: Deframer::default(),
+            request: None,
+            bytes: 0,
+        }
+    }
+
+    /// For a request that has not arrived with its headers.
+    pub fn charge_to(&mut self, share: Box<Share>) {
+        self.body.share = Some(share);
     }
 }
 
@@ -84,7 +97,7 @@ impl Future for Reading {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         while let Some(piece) = ready!(this.body.poll_piece(context)) {
-            let piece = piece.map_err(|error| Status::from_error(error.into()))?;
+            let piece = piece?;
             if this.request.is_none() {
                 this.bytes += piece.len();
                 this.deframer.push(piece);
@@ -97,32 +110,46 @@ impl Future for Reading {
 }
 
 /// The body of a request. gRPC requests have no trailers.
-pub(crate) struct RequestBody(pub RecvStream);
+pub(crate) struct RequestBody {
+    stream: RecvStream,
+    progress: Progress,
+    share: Option<Box<Share>>,
+}
 
 impl RequestBody {
-    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
-        let piece = ready!(self.0.poll_data(context));
-        if let Some(Ok(piece)) = &piece {
+    pub fn new(stream: RecvStream, share: Option<Box<Share>>) -> Self {
+        Self { stream, progress: Progress::default(), share }
+    }
+
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        let piece = self.stream.poll_data(context).map_err(|error| Status::from_error(error.into()));
+        if let Poll::Ready(Some(Ok(piece))) = &piece {
+            self.progress.advance(piece);
             // Fails only if the stream has gone, and its window with it.
-            let _ = self.0.flow_control().release_capacity(piece.len());
+            let _ = self.stream.flow_control().release_capacity(piece.len());
         }
-        Poll::Ready(piece)
+        match &mut self.share {
+            Some(share) if piece.is_pending() => share.wait(&self.progress, context)?,
+            Some(share) => share.end_pause(),
+            None => {}
+        }
+        piece
     }
 }
 
 impl http_body::Body for RequestBody {
     type Data = Bytes;
-    type Error = h2::Error;
+    type Error = Status;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         self.get_mut().poll_piece(context).map_ok(Frame::data)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.stream.is_end_stream()
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | announces or reaches more than its route accepts | 413, at once |
 //! | pauses, or arrives below the minimum rate | 408 |
-//! | does not fit into the memory that all bodies on this node share | 429 |
+//! | does not fit into the memory that all requests on this node share | 429 |
 //! | has a `Content-Encoding` | 415 |
 //!
 //! Memory is reserved as bytes arrive, never by an announced length.
@@ -18,7 +18,7 @@ use http::{HeaderMap, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use ledgermq_edge::group_call::Code;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use ledgermq_listener::{RequestMemory, Reservation};
 use tokio::time::{Instant, timeout_at};
 
 use crate::Problem;
@@ -48,69 +48,48 @@ impl BodyLimit {
     }
 }
 
-pub(crate) struct BodyBudget {
-    free: Semaphore,
-    mib: usize,
-}
-
-impl BodyBudget {
-    pub fn of_mib(mib: usize) -> Self {
-        Self { free: Semaphore::new(mib << 20), mib }
+/// Keep the reservation until the request is done.
+pub(crate) async fn read(
+    memory: &'static RequestMemory,
+    connection: &Connection,
+    headers: &HeaderMap,
+    mut body: Body,
+    limit: BodyLimit,
+) -> Result<(Bytes, Reservation), Problem> {
+    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+        return Err(Problem::unsupported_media_type(
+            "Content-Encoding is not supported; send the body uncompressed",
+        ));
     }
-
-    /// The permit stands for the body's memory; keep it until the request is done.
-    pub async fn read(
-        &self,
-        connection: &Connection,
-        headers: &HeaderMap,
-        mut body: Body,
-        limit: BodyLimit,
-    ) -> Result<(Bytes, SemaphorePermit<'_>), Problem> {
-        if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            return Err(Problem::unsupported_media_type(
-                "Content-Encoding is not supported; send the body uncompressed",
-            ));
-        }
-        let announced = body.size_hint().lower();
-        if announced > limit.bytes as u64 {
-            return Err(limit.exceeded(&announced.to_string()));
-        }
-        let (mut bytes, mut reserved, began) = (Vec::new(), self.reserve(0)?, Instant::now());
-        loop {
-            let earned = Duration::from_secs(bytes.len() as u64) / BYTES_PER_S_MIN;
-            let deadline = (began + GRACE + earned).min(Instant::now() + PAUSE_MAX);
-            let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(|_| too_slow(bytes.len()))?
-            else {
-                break;
-            };
-            let frame = frame
-                .map_err(|error| Problem::bad_request(format!("the request body is incomplete: {error}")))?;
-            let Some(data) = frame.data_ref() else { continue };
-            let length = bytes.len() + data.len();
-            if length > limit.bytes {
-                return Err(limit.exceeded(&format!("more than {}", limit.bytes)));
-            }
-            if length > bytes.capacity() {
-                let capacity = length.max(2 * bytes.capacity()).min(limit.bytes);
-                let missing = capacity.saturating_sub(UNRESERVED_BYTES + reserved.num_permits());
-                reserved.merge(self.reserve(missing)?);
-                bytes.reserve_exact(capacity - bytes.len());
-            }
-            bytes.extend_from_slice(data);
-        }
-        connection.has_unread_body.store(false, Ordering::Relaxed);
-        Ok((bytes.into(), reserved))
+    let announced = body.size_hint().lower();
+    if announced > limit.bytes as u64 {
+        return Err(limit.exceeded(&announced.to_string()));
     }
-
-    fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Problem> {
-        self.free.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|_| {
-            let limit = self.mib;
-            Problem::of(
-                Code::TooManyRequests,
-                format!("request bodies on this node have reached {limit} MiB; retry"),
-            )
-        })
+    let (mut bytes, mut reserved, began) = (Vec::new(), Reservation::default(), Instant::now());
+    loop {
+        let earned = Duration::from_secs(bytes.len() as u64) / BYTES_PER_S_MIN;
+        let deadline = (began + GRACE + earned).min(Instant::now() + PAUSE_MAX);
+        let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(|_| too_slow(bytes.len()))? else {
+            break;
+        };
+        let frame = frame
+            .map_err(|error| Problem::bad_request(format!("the request body is incomplete: {error}")))?;
+        let Some(data) = frame.data_ref() else { continue };
+        let length = bytes.len() + data.len();
+        if length > limit.bytes {
+            return Err(limit.exceeded(&format!("more than {}", limit.bytes)));
+        }
+        if length > bytes.capacity() {
+            let capacity = length.max(2 * bytes.capacity()).min(limit.bytes);
+            reserved
+                .resize(memory, capacity.saturating_sub(UNRESERVED_BYTES))
+                .map_err(|exhausted| Problem::of(Code::TooManyRequests, exhausted.to_string()))?;
+            bytes.reserve_exact(capacity - bytes.len());
+        }
+        bytes.extend_from_slice(data);
     }
+    connection.has_unread_body.store(false, Ordering::Relaxed);
+    Ok((bytes.into(), reserved))
 }
 
 fn too_slow(bytes: usize) -> Problem {

@@ -57,15 +57,11 @@ use ledgermq_admin::AdminService;
 use ledgermq_edge::Edge;
 use ledgermq_edge::quotas::Quotas;
 
-use self::body::BodyBudget;
 pub use self::client::Client;
 pub use self::counters::Counters;
 pub use self::message::NewMessage;
 pub use self::problem::Problem;
 pub use self::send::SendResult;
-
-const BODIES_MIB: usize = 256;
-const ANONYMOUS_BODIES_MIB: usize = 16;
 
 /// The section `[web]` of a broker's configuration.
 #[derive(Debug, Clone, Default)]
@@ -87,19 +83,14 @@ struct Shared {
     admin: AdminService,
     counters: Arc<Counters>,
     quotas: Arc<Quotas>,
-    bodies: BodyBudget,
-    /// Apart from `bodies`, so that clients without a user cannot take the memory of those with one.
-    anonymous_bodies: BodyBudget,
     windows: window::Windows,
     tails: tail::Tails,
 }
 
 impl Web {
     pub fn new(config: WebConfig, admin: AdminService, counters: Arc<Counters>, quotas: Arc<Quotas>) -> Self {
-        let (bodies, anonymous_bodies) =
-            (BodyBudget::of_mib(BODIES_MIB), BodyBudget::of_mib(ANONYMOUS_BODIES_MIB));
         let (windows, tails) = Default::default();
-        Self(Arc::new(Shared { config, admin, counters, quotas, bodies, anonymous_bodies, windows, tails }))
+        Self(Arc::new(Shared { config, admin, counters, quotas, windows, tails }))
     }
 
     pub fn admin(&self) -> &AdminService {

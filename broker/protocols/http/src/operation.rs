@@ -15,11 +15,12 @@ use ledgermq_edge::arrival::Arrival;
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::group_call::Code;
 use ledgermq_edge::users::Intent;
+use ledgermq_listener::RequestMemory;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::body::BodyLimit;
+use crate::body::{self, BodyLimit};
 use crate::parameters::{self, Fields, media_type};
 use crate::schema::Described;
 use crate::{Client, Problem, Web, cloud_events};
@@ -152,7 +153,8 @@ impl Operation {
             Payload::Message => MESSAGE_LIMIT,
             Payload::Batch => BATCH_LIMIT,
         };
-        let (body, _reserved) = web.0.bodies.read(&client.connection, &request.headers, body, limit).await?;
+        let (body, _reserved) =
+            body::read(RequestMemory::of(true), &client.connection, &request.headers, body, limit).await?;
         let fields = parameters::fields(
             &self.description().parameters,
             request.uri.query().unwrap_or_default(),

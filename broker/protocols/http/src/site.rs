@@ -17,9 +17,10 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use http_body::Body as _;
 use ledgermq_edge::group_call::Code;
+use ledgermq_listener::RequestMemory;
 use tower::ServiceExt as _;
 
-use crate::body::BodyLimit;
+use crate::body::{self, BodyLimit};
 use crate::connection::Connection;
 use crate::operation::OperationId;
 use crate::origin::check_same_origin;
@@ -146,11 +147,10 @@ impl Site {
             let Ok(response) = self.api.clone().oneshot(Request::from_parts(request, body)).await;
             return Ok(response);
         }
-        let (budget, limit) = match client.context() {
-            Ok(_) => (&self.web.0.bodies, FORM_LIMIT),
-            Err(_) => (&self.web.0.anonymous_bodies, SIGN_IN_LIMIT),
-        };
-        let (body, _reserved) = budget.read(connection, &request.headers, body, limit).await?;
+        let is_signed_in = client.context().is_ok();
+        let limit = if is_signed_in { FORM_LIMIT } else { SIGN_IN_LIMIT };
+        let (body, _reserved) =
+            body::read(RequestMemory::of(is_signed_in), connection, &request.headers, body, limit).await?;
         let Ok(response) = self.pages.clone().oneshot(Request::from_parts(request, Body::from(body))).await;
         Ok(response)
     }

@@ -47,7 +47,7 @@ pub async fn accept(front: &Arc<Front>, mut stream: Box<ClientStream>) -> Option
                 .inspect_err(|error| tracing::debug!(%peer, %error, "the WebSocket handshake failed"))
                 .ok()?;
         }
-        let mut transport = Transport::new(stream, is_websocket, Arc::clone(&front.inbound_bytes));
+        let mut transport = Transport::new(stream, is_websocket);
         let connect = read_connect(&mut transport).await?;
         Some((transport, connect))
     };
@@ -94,7 +94,7 @@ async fn read_connect(transport: &mut Transport) -> Option<Result<Connect, Probl
         }
         match transport.packet(CONNECT_BYTES_MAX) {
             Ok(Some(Packet::Connect(connect))) => return Some(Ok(*connect)),
-            Ok(_) if !transport.charge(0) => {
+            Ok(_) if transport.charge(0, false).is_err() => {
                 return Some(Err(Problem::new(Reason::SERVER_BUSY, "out of memory")));
             }
             Ok(_) => {}

@@ -35,7 +35,7 @@ mod websocket;
 mod window;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt as _;
 use ledgermq_edge::devices::Devices;
@@ -65,8 +65,6 @@ struct Front {
     devices: Devices,
     hub: Mutex<hub::Hub>,
     counters: Arc<Counters>,
-    /// The bytes that connections have received and not stored yet.
-    inbound_bytes: Arc<AtomicUsize>,
     /// The bytes of the pages that connections have read for themselves.
     page_bytes: Arc<Semaphore>,
     /// Cancelled when the node begins to stop.
@@ -87,7 +85,6 @@ pub async fn serve(
         devices,
         hub: Mutex::default(),
         counters,
-        inbound_bytes: Arc::default(),
         page_bytes: Arc::new(Semaphore::new(limits::PAGES_BYTES_MAX)),
         leaving,
     });

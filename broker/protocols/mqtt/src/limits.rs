@@ -26,10 +26,6 @@ pub const WINDOW_OF_3_1_1: usize = 32;
 pub const REQUEST_BYTES_MAX: usize = 512 * 1024;
 /// The memory of a waiting request, besides its contents.
 pub const REQUEST_OVERHEAD_BYTES: usize = 256;
-/// Incomplete packets and waiting requests of all connections. Beyond it, a connection that grows past
-/// [`INBOUND_BYTES_GRANTED`] is closed.
-pub const INBOUND_BYTES_MAX: usize = 256 * 1024 * 1024;
-pub const INBOUND_BYTES_GRANTED: usize = 16 * 1024;
 
 /// A connection gets no further delivery while this many bytes are not written.
 pub const DELIVERY_BYTES_MAX: usize = 64 * 1024;

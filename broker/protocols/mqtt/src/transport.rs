@@ -6,17 +6,15 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use ledgermq_listener::ClientStream;
+use ledgermq_listener::{ClientStream, MemoryExhausted, Reservation};
 use ledgermq_mqtt::{DecodeError, Packet, Version};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Instant, timeout};
 
-use crate::limits::{CLOSE_WITHIN, INBOUND_BYTES_GRANTED, INBOUND_BYTES_MAX, UNSENT_BYTES_MAX};
+use crate::limits::{CLOSE_WITHIN, UNSENT_BYTES_MAX};
 use crate::websocket::{self, Frames};
 
 const READ_BYTES: usize = 32 * 1024;
@@ -41,8 +39,7 @@ pub struct Transport {
     pub unwritten_since: Option<Instant>,
     /// After a failed write, the input is still read: it may have the client's last messages.
     is_write_closed: bool,
-    node_inbound_bytes: Arc<AtomicUsize>,
-    inbound_bytes: usize,
+    memory: Reservation,
 }
 
 #[derive(Debug)]
@@ -53,7 +50,7 @@ pub enum Io {
 }
 
 impl Transport {
-    pub fn new(stream: Box<ClientStream>, is_websocket: bool, node_inbound_bytes: Arc<AtomicUsize>) -> Self {
+    pub fn new(stream: Box<ClientStream>, is_websocket: bool) -> Self {
         stream.limit_unsent_bytes(UNSENT_BYTES_MAX);
         Self {
             stream,
@@ -67,8 +64,7 @@ impl Transport {
             response_bytes: 0,
             unwritten_since: None,
             is_write_closed: false,
-            node_inbound_bytes,
-            inbound_bytes: 0,
+            memory: Reservation::default(),
         }
     }
 
@@ -87,15 +83,9 @@ impl Transport {
         Ok(packet)
     }
 
-    /// Counts the input and `request_bytes` against the node's limit. Returns `false` if the connection must close.
-    pub fn charge(&mut self, request_bytes: usize) -> bool {
-        let bytes = (self.input.len() + request_bytes).saturating_sub(INBOUND_BYTES_GRANTED);
-        let before = std::mem::replace(&mut self.inbound_bytes, bytes);
-        if bytes < before {
-            self.node_inbound_bytes.fetch_sub(before - bytes, Ordering::Relaxed);
-        }
-        bytes <= before
-            || self.node_inbound_bytes.fetch_add(bytes - before, Ordering::Relaxed) < INBOUND_BYTES_MAX
+    /// Counts the input and `request_bytes` against the node's request memory. After an error, the connection must close.
+    pub fn charge(&mut self, request_bytes: usize, is_admitted: bool) -> Result<(), MemoryExhausted> {
+        self.memory.cover(self.input.len() + request_bytes, is_admitted)
     }
 
     pub fn send(&mut self, packet: &Packet) {
@@ -242,11 +232,5 @@ impl Transport {
             bytes -= taken;
         }
         self.open.advance(bytes);
-    }
-}
-
-impl Drop for Transport {
-    fn drop(&mut self) {
-        self.node_inbound_bytes.fetch_sub(self.inbound_bytes, Ordering::Relaxed);
     }
 }

@@ -19,7 +19,7 @@ use std::io;
 use std::mem::take;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -28,7 +28,7 @@ use ledgermq_edge::context::{Asker, CallContext, ClientLanguage, Connection as P
 use ledgermq_edge::drain::Attachment;
 use ledgermq_edge::receive::{OnOutage, Reader as ResponseReader};
 use ledgermq_edge::response_budget::{Charge, ResponseBudget};
-use ledgermq_listener::{ClientConnectInfo, ClientStream, ResetWatch};
+use ledgermq_listener::{ClientConnectInfo, ClientStream, MemoryExhausted, Reservation, ResetWatch};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::{FRAME_BYTES_MAX, Frame, FrameError, Opening, decode};
 use ledgermq_remoting::gateway::{DETACH, MARKER};
@@ -86,6 +86,8 @@ struct Inner {
     port: Port,
     /// A gateway relays it, and needs a response to every request to know what to replay.
     is_relayed: bool,
+    /// One of its requests had a valid signature.
+    has_authenticated: AtomicBool,
     outbox: mpsc::Sender<Out>,
     budget: ResponseBudget,
     state: Mutex<ClientState>,
@@ -133,6 +135,7 @@ impl Connection {
             local: info.local_addr,
             port,
             is_relayed,
+            has_authenticated: AtomicBool::new(false),
             outbox,
             budget,
             state: Mutex::default(),
@@ -148,6 +151,7 @@ impl Connection {
 
     /// Each request says anew whose it is.
     pub(crate) fn asked_by(&self, asker: Option<Asker>) -> Self {
+        self.0.has_authenticated.fetch_or(asker.is_some(), Ordering::Relaxed);
         Self(Arc::clone(&self.0), asker)
     }
 
@@ -303,6 +307,8 @@ enum End {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
+    Memory(#[from] MemoryExhausted),
+    #[error(transparent)]
     Io(#[from] io::Error),
     #[error("the client is not reading its responses")]
     Unwritable,
@@ -350,6 +356,7 @@ pub(crate) async fn serve(front: Front, port: Port, mut stream: ClientStream, le
         End::Frame(error) => {
             tracing::warn!(peer = %info.peer_addr, %error, "closing a connection after a protocol error")
         }
+        End::Memory(error) => tracing::warn!(peer = %info.peer_addr, %error, "closing a connection"),
         end => tracing::debug!(peer = %info.peer_addr, %end, "connection closed"),
     }
     if !matches!(end, End::Leaving) {
@@ -443,13 +450,21 @@ impl Reader {
         let mut input = BytesMut::new();
         let mut frame_ends = None;
         let mut last_read_bytes = 0;
+        let mut memory = Reservation::default();
         loop {
+            let buffered = input.len();
             let taken = self.take_frames(&mut input).await;
             self.begin_sends();
             match taken {
                 Ok(_) if self.is_detached => return End::Closed,
                 Ok(0) => {}
-                Ok(_) => frame_ends = None,
+                Ok(_) => {
+                    frame_ends = None;
+                    // The beginning of the next frame must not keep the buffer of a long one, which is no longer reserved.
+                    if buffered > READ_BYTES_MAX {
+                        input = BytesMut::from(&input[..]);
+                    }
+                }
                 Err(error) => {
                     let is_http = matches!(error, FrameError::Foreign { opening: Opening::Http });
                     if is_http && !input.starts_with(b"PRI ") {
@@ -457,6 +472,11 @@ impl Reader {
                     }
                     return error.into();
                 }
+            }
+            let is_admitted = self.front.edge().guard().lets_everybody_in()
+                || self.connection.0.has_authenticated.load(Ordering::Relaxed);
+            if let Err(exhausted) = memory.cover(input.len(), is_admitted) {
+                return exhausted.into();
             }
             let ends = if input.is_empty() {
                 // Otherwise a silent connection would keep what its longest request took.

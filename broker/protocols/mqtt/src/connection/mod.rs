@@ -249,11 +249,8 @@ impl Connection {
             };
             handled.unwrap_or_else(|problem| self.fail(problem));
         }
-        if !self.transport.charge(self.requests.bytes()) {
-            self.fail(Problem::new(
-                Reason::SERVER_BUSY,
-                "the node has no memory for further incoming packets",
-            ));
+        if let Err(exhausted) = self.transport.charge(self.requests.bytes(), true) {
+            self.fail(Problem::new(Reason::SERVER_BUSY, exhausted.to_string()));
         }
     }
 
