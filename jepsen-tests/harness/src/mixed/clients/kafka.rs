@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use bytes::{Buf as _, Bytes};
-use ledgermq_checkers::accounts::Delivery;
+use ledgermq_checkers::accounts::{Delivery, Outcome, Reason};
 use ledgermq_kafka::{self as wire, ErrorCode, decode_response, encode_request};
 use ledgermq_records::{Batch, BatchBuilder, BatchHeader, Codec, Producer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use super::{Decision, HOLD, LEASE, POLL, Reader, Request, Settlement, Writer, now_ms};
 use crate::mixed::context::Actor;
+use crate::mixed::features::Feature;
 
 /// The position of the leader epoch in a batch.
 const EPOCH_AT: usize = 12;
@@ -209,17 +210,32 @@ impl Writer for KafkaWriter {
 
 /// Each send is a transaction. After a failure the producer is initialized again, which aborts an open one.
 #[derive(Default)]
-pub struct TransactionalWriter(KafkaWriter);
+pub struct TransactionalWriter {
+    writer: KafkaWriter,
+    /// Each transaction has its own epoch (KIP-890).
+    is_version_2: bool,
+    /// A batch of an aborted transaction, which arrives during the next one.
+    late_batch: Option<Encoded>,
+    /// The end of the previous transaction, which arrives again.
+    late_end: Option<wire::EndTxnRequest>,
+}
 
-impl Writer for TransactionalWriter {
-    async fn send(&mut self, actor: &mut Actor, request: &Request) -> anyhow::Result<()> {
-        let writer = &mut self.0;
-        writer.transactional_id = Some(actor.name.clone());
-        let batch = writer.encode(actor, request).await?;
-        let session = writer.session.as_ref().context("no producer id")?;
+impl TransactionalWriter {
+    /// Only version 2 can reject late requests, so they use it wherever the broker has it.
+    async fn choose_version(&mut self, actor: &mut Actor) -> anyhow::Result<()> {
+        let apis = self.writer.connection.call(actor, wire::ApiVersionsRequest::default(), 0).await?.api_keys;
+        let is_offered =
+            apis.iter().any(|api| api.api_key == wire::ApiKey::EndTxn as i16 && api.max_version >= 5);
+        self.is_version_2 =
+            is_offered && (actor.context.has(Feature::LateRequests) || actor.dice.below(2) == 0);
+        Ok(())
+    }
+
+    async fn add_partition(&mut self, actor: &mut Actor, partition: i32) -> anyhow::Result<()> {
+        let session = self.writer.session.as_ref().context("no producer id")?;
         let topic = message!(AddPartitionsToTxnTopic {
             name: actor.topic.name().into(),
-            partitions: vec![batch.partition]
+            partitions: vec![partition]
         });
         let add = message!(AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: actor.name.clone(),
@@ -227,21 +243,65 @@ impl Writer for TransactionalWriter {
             v3_and_below_producer_epoch: session.epoch,
             v3_and_below_topics: vec![topic],
         });
-        let added = only(writer.connection.call(actor, add, 3).await?.results_by_topic_v3_and_below)?;
-        check("AddPartitionsToTxn", only(added.results_by_partition)?.partition_error_code)?;
-        check("Produce", writer.produce(actor, batch, 9).await?)
+        let added = only(self.writer.connection.call(actor, add, 3).await?.results_by_topic_v3_and_below)?;
+        check("AddPartitionsToTxn", only(added.results_by_partition)?.partition_error_code)
+    }
+
+    async fn produce(&mut self, actor: &mut Actor, batch: Encoded) -> anyhow::Result<ErrorCode> {
+        self.writer.produce(actor, batch, if self.is_version_2 { 12 } else { 9 }).await
+    }
+
+    async fn end(
+        &mut self,
+        actor: &mut Actor,
+        end: wire::EndTxnRequest,
+    ) -> anyhow::Result<wire::EndTxnResponse> {
+        self.writer.connection.call(actor, end, if self.is_version_2 { 5 } else { 3 }).await
+    }
+}
+
+impl Writer for TransactionalWriter {
+    async fn send(&mut self, actor: &mut Actor, request: &Request) -> anyhow::Result<()> {
+        if self.writer.transactional_id.is_none() {
+            self.choose_version(actor).await?;
+            self.writer.transactional_id = Some(actor.name.clone());
+        }
+        let batch = self.writer.encode(actor, request).await?;
+        if !self.is_version_2 {
+            self.add_partition(actor, batch.partition).await?;
+        }
+        if let Some(late) = self.late_batch.take() {
+            actor.log(format!("sends message {} after its transaction has ended", late.first_number));
+            self.produce(actor, late).await?;
+        }
+        let outcome = actor.context.accounts.lock().message(batch.first_number).outcome;
+        if outcome == Outcome::Withdrawn(Reason::Aborted) && actor.sometimes(Feature::LateRequests, 40) {
+            self.late_batch = Some(batch);
+            return Ok(());
+        }
+        check("Produce", self.produce(actor, batch).await?)?;
+        if let Some(late) = self.late_end.take() {
+            actor.log("repeats the end of an earlier transaction");
+            self.end(actor, late).await?;
+        }
+        Ok(())
     }
 
     async fn decide(&mut self, actor: &mut Actor, decision: Decision) -> anyhow::Result<()> {
-        let session = self.0.session.as_mut().context("no producer id")?;
+        let session = self.writer.session.take().context("no producer id")?;
         let end = message!(EndTxnRequest {
             transactional_id: actor.name.clone(),
             producer_id: session.id,
             producer_epoch: session.epoch,
             committed: decision == Decision::Commit,
         });
-        check("EndTxn", self.0.connection.call(actor, end, 3).await?.error_code)?;
-        session.is_pending = false;
+        let ended = self.end(actor, end.clone()).await?;
+        check("EndTxn", ended.error_code)?;
+        self.late_end = actor.sometimes(Feature::LateRequests, 20).then_some(end);
+        self.writer.session = Some(match self.is_version_2 {
+            true => Session::new(ended.producer_id, ended.producer_epoch),
+            false => Session { is_pending: false, ..session },
+        });
         Ok(())
     }
 
@@ -250,7 +310,7 @@ impl Writer for TransactionalWriter {
     }
 
     fn disconnect(&mut self) {
-        self.0.disconnect();
+        self.writer.disconnect();
     }
 }
 
