@@ -188,8 +188,9 @@ impl BrokerState {
                 is_left |= self.plan_queue(request, state, order_of, &mut plan);
             }
             let passed_over = plan.pass_over.len() as u64;
-            let is_idle =
-                plan.messages.is_empty() && passed_over < PLAN_SKIPPED_ENTRIES_MIN && plan.gaps.is_empty();
+            let is_idle = plan.messages.is_empty()
+                && plan.gaps.is_empty()
+                && !self.is_worth_skipping(request, passed_over);
             if !is_idle {
                 let keys: BTreeSet<(u32, OrderKey)> =
                     plan.messages.iter().map(|message| (message.queue.get(), message.order)).collect();
@@ -203,6 +204,15 @@ impl BrokerState {
             plan.reservation.wake_waiters();
         }
         (!is_idle).then_some(plan)
+    }
+
+    /// A few unwanted messages normally wait for the entry of a later one. An ended generation gets no later message,
+    /// and the next generation waits for it.
+    fn is_worth_skipping(&self, request: &ReceiveRequest, unwanted: u64) -> bool {
+        let is_draining = || {
+            self.applied_state().generations.first_undrained(request.consumer_group, request.topic).is_some()
+        };
+        unwanted >= PLAN_SKIPPED_ENTRIES_MIN || (unwanted > 0 && is_draining())
     }
 
     fn queues_in_turn(&self, request: &ReceiveRequest) -> Option<Vec<u32>> {

@@ -346,3 +346,20 @@ fn a_dead_letter_counts_as_consumed_and_a_broker_group_may_join_with_a_later_gen
     assert_eq!(joined.drain(4, 0), Answer::Drained(true));
     assert_eq!(joined.receive(10).len(), 1);
 }
+
+#[test]
+fn a_generation_that_ends_with_a_filtered_message_is_drained() {
+    let mut steps = Growing::new(1);
+    steps.send(0, 0, "unwanted", "alice").unwrap();
+    let request = ReceiveRequest {
+        filter: TagFilter::tags(["wanted"]),
+        ..steps.replica.request(steps.group, steps.topic, 32)
+    };
+    let mut order_of = |_, _, _: IndexEntry| Some(OrderKey::of(Some("alice")));
+    assert!(steps.replica.state.plan_ordered_receive(&request, &mut order_of).is_none());
+    steps.grow(1, 2);
+    let plan =
+        steps.replica.state.plan_ordered_receive(&request, &mut order_of).expect("a plan that skips it");
+    steps.replica.propose(&plan.command(ClientHash::of("client"), 10_000, false, ""));
+    assert!(steps.has_drained(0));
+}
