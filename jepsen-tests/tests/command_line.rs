@@ -54,18 +54,6 @@ async fn commands_tell_what_they_did_and_what_is_wrong_with_what_was_typed() -> 
             == 3
     );
 
-    told(&bed, "admin topic create files --queues 1")?;
-    let file = ledgermq_client::Message::new("files", vec![0xff, 0]);
-    let points = bed.cluster.broker_access_points();
-    ledgermq_client::Client::builder(&points).connect().await?.producer().send(file).await?;
-    unread(&bed, "receive --topic files --group copies")?;
-    let file = told(&bed, "receive --topic files --group copies --json")?;
-    ensure!(file.contains(r#""delivery_attempt":1"#) && file.contains(r#""body_base64":"/wA=""#), "{file}");
-    let line = "receive --topic files --group raw --namespace staging --endpoint";
-    let raw = Command::new(binary()?).args(line.split(' ')).arg(points).output()?;
-    ensure!(raw.stdout == [0xff, 0, b'\n'], "{raw:?}");
-    ensure!(String::from_utf8(raw.stderr)?.contains("ignores the namespace"));
-
     let why = told(&bed, &format!("admin why orders {id} billing"))?;
     ensure!(why.contains("billing acknowledged it at 20"), "{why}");
 
@@ -126,6 +114,18 @@ async fn commands_tell_what_they_did_and_what_is_wrong_with_what_was_typed() -> 
     let mut reports = (0..10).filter_map(|_| run(&bed, "doctor").ok());
     let report = reports.find(|(_, out, _)| out.contains("Consumer group dying has 1 dead letter."));
     ensure!(report.as_ref().is_some_and(|(is_ok, out, _)| *is_ok == out.starts_with("OK: ")), "{report:?}");
+
+    told(&bed, "admin topic create files --queues 1")?;
+    let file = ledgermq_client::Message::new("files", vec![0xff, 0]);
+    let points = bed.cluster.broker_access_points();
+    ledgermq_client::Client::builder(&points).connect().await?.producer().send(file).await?;
+    unread(&bed, "receive --topic files --group copies")?;
+    let file = told(&bed, "receive --topic files --group copies --json")?;
+    ensure!(file.contains(r#""delivery_attempt":1"#) && file.contains(r#""body_base64":"/wA=""#), "{file}");
+    let line = "receive --topic files --group raw --namespace staging --endpoint";
+    let raw = Command::new(binary()?).args(line.split(' ')).arg(points).output()?;
+    ensure!(raw.stdout == [0xff, 0, b'\n'], "{raw:?}");
+    ensure!(String::from_utf8(raw.stderr)?.contains("ignores the namespace"));
 
     told(&bed, "admin group delete billing")?;
     refused(&bed, "admin group delete billing", "consumer group billing does not exist")?;
