@@ -449,8 +449,7 @@ impl Reader {
     async fn run(&mut self, read: &mut ReadHalf<ClientStream>, gateway: Option<ResetWatch>) -> End {
         let mut input = BytesMut::new();
         let mut frame_ends = None;
-        let mut last_read_bytes = 0;
-        let mut memory = Reservation::default();
+        let (mut last_read_bytes, mut memory) = (0, Reservation::default());
         loop {
             let buffered = input.len();
             let taken = self.take_frames(&mut input).await;
@@ -460,7 +459,7 @@ impl Reader {
                 Ok(0) => {}
                 Ok(_) => {
                     frame_ends = None;
-                    // The beginning of the next frame must not keep the buffer of a long one, which is no longer reserved.
+                    // The next frame must not keep the buffer of a long one, which is no longer reserved.
                     if buffered > READ_BYTES_MAX {
                         input = BytesMut::from(&input[..]);
                     }

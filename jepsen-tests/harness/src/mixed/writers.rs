@@ -159,7 +159,11 @@ impl<W: Writer> Application<W> {
         }
         if self.writer.can_repeat(&request) && self.actor.sometimes(Feature::Retries, 20) {
             let mut retry = request.clone();
-            if has_ids && retry.messages.len() < LARGE_BATCH as usize && self.actor.dice.below(2) == 0 {
+            // With several broker groups, only HTTP finds a message of a batch by its own id.
+            let has_one_group =
+                ![Feature::TwoGroups, Feature::AddGroup].iter().any(|it| self.actor.context.has(*it));
+            let may_split = self.actor.protocol == Http || (has_ids && has_one_group);
+            if may_split && retry.messages.len() < LARGE_BATCH as usize && self.actor.dice.below(2) == 0 {
                 retry.messages.drain(..request.messages.len() - 1);
             }
             self.repeat(&retry).await;
