@@ -88,7 +88,7 @@ pub(super) fn stored(
                 let first = if at.repeated { read_at(hosted, place) } else { None };
                 let deliver_at =
                     first.and_then(|stored| stored.properties.deliver_at_ms).map_or(deliver_at, UnixMillis);
-                let (group, topic_id) = (hosted.id, topic.get());
+                let (group, topic_id) = (hosted.id, hosted.state.topic_of_recall_handle(topic, physical));
                 StoredAs::Delayed(RecallHandle { group, topic_id, deliver_at, physical })
             }
         };
@@ -105,8 +105,12 @@ pub async fn recall(hosted: &HostedGroup, recall: &Recall) -> Result<GroupRespon
     let (topic_name, handle) = (recall.topic.as_str(), recall.handle);
     let topic = hosted.state.topic(topic_name).ok_or_else(|| topic_not_found(topic_name))?;
     let bad = |why: String| Ended::from(Refused::new(Code::BadRequest, why));
-    if handle.group != hosted.id || handle.topic_id != topic.id.get() {
-        return Err(bad(format!("recall handle is not of topic {topic_name}")));
+    if handle.group != hosted.id
+        || handle.topic_id != hosted.state.topic_of_recall_handle(topic.id, handle.physical)
+    {
+        return Err(bad(format!(
+            "recall handle is not of topic {topic_name}, or a recovery has lost its message"
+        )));
     }
     match hosted.state.timer(handle.deliver_at, handle.physical) {
         TimerState::Pending { topic: of } if of == topic.id => {}

@@ -2,7 +2,7 @@
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
-//! | `History` | `H` 1, its first leader epoch u32 | when it began |
+//! | `History` | `H` 1, its first leader epoch u32 | when it began, and where in the log |
 //! | `HistoryEnds` | `H` 2, topic u32, that epoch u32 | where each queue ended then; no record if all were empty |
 //! | `FollowedEpoch` | `H` 3, broker group u32 | its leader epoch to which the offsets of partition groups belong |
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::ids::leader_epoch;
-use ledgermq_common::{GroupId, QueueId, ResetMark, features};
+use ledgermq_common::{GroupId, PhysicalOffset, QueueId, ResetMark, features};
 
 use super::Applied;
 use super::catalog::CatalogTopic;
@@ -23,12 +23,12 @@ use crate::records::{RecordKey, in_map};
 
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
-    begun: BTreeMap<u32, UnixMillis>,
+    begun: BTreeMap<u32, (UnixMillis, PhysicalOffset)>,
     ends: BTreeMap<(TopicId, u32), Vec<u64>>,
     followed: BTreeMap<u32, u32>,
 }
 
-in_map! { History: b"H\x01", u32 => UnixMillis, histories.begun, Applied::insert_history }
+in_map! { History: b"H\x01", u32 => (UnixMillis, PhysicalOffset), histories.begun, Applied::insert_history }
 in_map! { HistoryEnds: b"H\x02", (TopicId, u32) => Vec<u64>, histories.ends }
 in_map! { FollowedEpoch: b"H\x03", u32 => u32, histories.followed }
 
@@ -46,7 +46,7 @@ impl Histories {
 impl Applied {
     pub(super) fn begin_history(&mut self, command: BeginHistory) -> Answer {
         let history = leader_epoch::of(self.applying_term);
-        self.insert_history(history, command.at.max(self.scalars.now));
+        self.insert_history(history, (command.at.max(self.scalars.now), self.applying_at));
         self.dirty.insert(RecordKey::History(history));
         self.scalars.next_epoch = self.scalars.next_epoch.max(first_number(history));
         for (&id, topic) in self.topics.iter().filter(|(_, of)| of.queues.iter().any(|range| range.max > 0)) {
@@ -57,7 +57,7 @@ impl Applied {
         Answer::ConfigSet(true)
     }
 
-    fn insert_history(&mut self, history: u32, at: UnixMillis) {
+    fn insert_history(&mut self, history: u32, at: (UnixMillis, PhysicalOffset)) {
         self.histories.begun.insert(history, at);
         self.offsets.first_mark = self.offsets.first_mark.max(ResetMark(first_number(history)));
     }
@@ -110,7 +110,7 @@ impl BrokerState {
     /// Where the queue ended at each recovery or restore since that time, oldest first.
     pub fn history_ends_since(&self, topic: TopicId, queue: QueueId, since: UnixMillis) -> Vec<u64> {
         let histories = &self.applied_state().histories;
-        let recent = histories.begun.iter().filter(|(_, at)| **at >= since);
+        let recent = histories.begun.iter().filter(|(_, (at, _))| *at >= since);
         recent.map(|(&history, _)| histories.end_before(history, topic, queue)).collect()
     }
 
@@ -121,6 +121,17 @@ impl BrokerState {
         let assigned =
             histories.begun.keys().rfind(|history| histories.end_before(**history, topic, queue) <= offset);
         GroupId(group.get() ^ assigned.copied().unwrap_or(0))
+    }
+
+    /// The topic as a recall handle names it: mixed with the history that stored the record, for the same reason.
+    pub fn topic_of_recall_handle(&self, topic: TopicId, record: PhysicalOffset) -> u32 {
+        let histories = &self.applied_state().histories;
+        topic.get()
+            ^ histories
+                .begun
+                .iter()
+                .rfind(|(_, (_, start))| *start <= record)
+                .map_or(0, |(history, _)| *history)
     }
 
     /// The last reset of a consumer group that was never reset.

@@ -53,7 +53,7 @@ fn describe(hosted: &HostedGroup, timer: &PendingTimer) -> Result<Option<wire::T
     let Some(stored) = read_found(hosted, record)? else { return Ok(None) };
     let handle = RecallHandle {
         group: hosted.id,
-        topic_id: topic.id.get(),
+        topic_id: hosted.state.topic_of_recall_handle(topic.id, timer.id),
         deliver_at: timer.deliver_at,
         physical: timer.id,
     };

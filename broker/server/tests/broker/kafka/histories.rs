@@ -5,6 +5,9 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
 use ledgermq_broker::offline::recover::Recovery;
+use ledgermq_common::TopicName;
+use ledgermq_common::recall_handle::RecallHandle;
+use ledgermq_edge::context::CallContext;
 use ledgermq_kafka::*;
 use ledgermq_proto::rocketmq::Code;
 use ledgermq_records::Codec;
@@ -85,6 +88,18 @@ fn end_of(client: &mut Client, leader_epoch: i32) -> i64 {
     client.call(4, &OffsetForLeaderEpochRequest { replica_id: -1, topics }).topics[0].partitions[0].end_offset
 }
 
+fn schedule(node: &Node) -> RecallHandle {
+    let sent = admin(node, "POST", "/v1/topics/reminders/messages?delay=15m", &json!("x"));
+    RecallHandle::parse(sent["recall_handle"].as_str().expect("a handle")).expect("a handle")
+}
+
+fn recalls(node: &Node, handle: RecallHandle) -> bool {
+    let topic = TopicName::parse("reminders").expect("a name");
+    node.at_edge(async |edge| {
+        edge.recall(&CallContext::internal(PATIENCE), topic, &handle.encode()).await.is_ok()
+    })
+}
+
 /// The id with which a stream of events begins.
 fn resume(node: &Node, id: &str) -> String {
     let mut stream = TcpStream::connect(&node.config.listen.web).expect("a connection");
@@ -115,6 +130,8 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
     receive(node);
     let mut member = Member::at(Client::of(node));
     member.take_group();
+    admin(node, "PUT", "/v1/topics/reminders", &json!({ "message_type": "DELAY" }));
+    let kept_timer = schedule(node);
     let copy = save(node, 0);
     append(node, 1, &["lost"; 2]);
     let (lost, client) = (receive(node), &mut Client::of(node));
@@ -161,6 +178,11 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
         }
         assert_eq!(grpc.update_offset(TOPIC, "pulling", 3).await, Code::Ok);
     });
+
+    let new_timer = schedule(node);
+    // A lost message with the same delivery time and place in the log.
+    let lost_timer = RecallHandle { topic_id: kept_timer.topic_id, ..new_timer };
+    assert_eq!([lost_timer, new_timer, kept_timer].map(|handle| recalls(node, handle)), [false, true, true]);
 
     // What one member of a group has pulled says nothing about the offset of another.
     for _ in 0..2 {
