@@ -94,7 +94,7 @@ pub(super) fn step(state: &BrokerState, kind: u8, a: u8, b: u8) -> Command {
         9 if b.is_multiple_of(4) => {
             Command::BeginHistory(crate::command::BeginHistory { at: UnixMillis(START) })
         }
-        9 if b % 4 == 1 => {
+        9 if b % 4 == 3 => {
             let (from, ends) =
                 (state.followed_epoch(GroupId(2)), [((CatalogId(1), u32::from(a % 3)), 1)].into());
             Command::FollowHistory(crate::command::FollowHistory { group: 2, from, to: b.into(), ends })
