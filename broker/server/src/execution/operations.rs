@@ -246,9 +246,10 @@ async fn set_consumer_group(
     if let Some(fifo) = request.fifo {
         settings.fifo = fifo;
     }
-    if request.max_attempts > ATTEMPTS_MAX {
+    let unlimited = ConsumerGroupSettings::UNLIMITED_ATTEMPTS;
+    if request.max_attempts > ATTEMPTS_MAX && request.max_attempts != unlimited {
         return Err(bad(format!(
-            "max_attempts is {}; it must be within 1..={ATTEMPTS_MAX}",
+            "max_attempts is {}; it must be within 1..={ATTEMPTS_MAX}, or {unlimited} for no limit",
             request.max_attempts
         )));
     }

@@ -37,6 +37,10 @@ fn sessions_and_shares_keep_their_backlogs_in_all_broker_groups_through_a_bind_a
     send(98);
     admin(node, "PUT", "/v1/mqtt/bindings/plant", &Value::Null);
     subscribe("second");
+    // Adding a broker group and saving the console's form also set what the consumer group has.
+    let share = ledgermq_common::subjects::share_group("$share/second/plant/#").expect("a share");
+    let attempts = node.hosted().state().consumer_group(&share).expect("its group").settings.attempts_max;
+    admin(node, "PUT", &format!("/v1/groups/{share}"), &json!({ "max_attempts": attempts }));
     (11..30).for_each(|number| drop(send(number)));
     admin(node, "DELETE", "/v1/mqtt/bindings/plant", &Value::Null);
     eventually("the ends", || {

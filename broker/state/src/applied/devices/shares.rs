@@ -22,8 +22,10 @@ use crate::encoded::encoded_fields;
 use crate::names::{ConsumerGroupId, ResetId, TopicId};
 use crate::records::{Alone, RecordKey, in_map};
 
-/// A device cannot reject a message, so a failed attempt is only a lost connection. RocketMQ's tools read an i32.
-const UNLIMITED_ATTEMPTS: u32 = i32::MAX as u32;
+impl ConsumerGroupSettings {
+    /// The attempts of a share, where a failed one is only a lost connection. RocketMQ's tools read an i32.
+    pub const UNLIMITED_ATTEMPTS: u32 = i32::MAX as u32;
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Share {
@@ -167,7 +169,7 @@ impl Applied {
             && let Some(group) = self.consumer_groups.get_mut(&id)
             && group.settings == ConsumerGroupSettings::default()
         {
-            Arc::make_mut(group).settings.attempts_max = UNLIMITED_ATTEMPTS;
+            Arc::make_mut(group).settings.attempts_max = ConsumerGroupSettings::UNLIMITED_ATTEMPTS;
             self.dirty.insert(RecordKey::ConsumerGroup(id));
         }
     }
