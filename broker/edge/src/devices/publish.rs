@@ -38,6 +38,8 @@ pub struct Publish {
     pub message: DeviceMessage,
     /// Of a message that is to be stored exactly once; otherwise 0.
     pub packet_id: u16,
+    /// If the leader rejects it, its client sends it again, so no later message may overtake it.
+    pub is_retried: bool,
 }
 
 /// Why one message was not stored.
@@ -128,6 +130,15 @@ impl Link {
                 }
             }
             rest = behind;
+            let retried = part
+                .iter()
+                .filter(|(_, publish)| publish.is_retried)
+                .find_map(|(position, _)| results[*position].clone().err());
+            if let Some(rejection) = retried {
+                for (position, _) in std::mem::take(&mut rest) {
+                    results[*position] = Err(rejection.clone());
+                }
+            }
         }
         Ok(results)
     }

@@ -74,8 +74,11 @@ impl Requests {
         });
         let message = message_of(self.resolve(topic, alias)?, payload, qos, retain, properties)?;
         let bytes = message.bytes() + ITEM_OVERHEAD_BYTES * message.user_properties.len();
-        let publish =
-            devices::Publish { message, packet_id: if qos == Qos::ExactlyOnce { packet_id } else { 0 } };
+        let publish = devices::Publish {
+            message,
+            packet_id: if qos == Qos::ExactlyOnce { packet_id } else { 0 },
+            is_retried: false,
+        };
         self.push(Request::Publish { packet_id, publish }, bytes);
         Ok(())
     }
@@ -178,7 +181,10 @@ impl Connection {
             }) {
                 Some(Request::Publish { packet_id, publish }) => {
                     responses.push(Response::Publish(publish.message.qos, packet_id));
-                    messages.push(publish);
+                    messages.push(devices::Publish {
+                        is_retried: self.transport.version == Version::V3_1_1,
+                        ..publish
+                    });
                 }
                 Some(Request::Release(packet_id)) => {
                     responses.push(Response::Release(packet_id));

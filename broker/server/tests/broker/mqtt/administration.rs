@@ -175,7 +175,14 @@ fn a_message_that_a_quota_rejects_is_not_stored_and_holds_no_packet_id() {
     eventually("the quota", || is_rejected(&mut device).then_some(()));
     subscriber.subscribe("readings", Qos::AtMostOnce);
     let mut old = Mqtt::connect(node, &Connect { version: Version::V3_1_1, ..transient("old") });
-    old.send(Packet::Publish(message("readings", "rejected", Qos::AtLeastOnce, 1)));
+    for (method, path) in [("PUT", "/v1/topics/free?queues=1"), ("PUT", "/v1/mqtt/bindings/free")] {
+        admin(node, method, path, &Value::Null);
+    }
+    // The second one has no quota, and must not overtake the first.
+    old.send_all(
+        [("readings", 1), ("free", 2)]
+            .map(|(name, id)| Packet::Publish(message(name, "rejected", Qos::AtLeastOnce, id))),
+    );
     assert_eq!(old.next(), None, "an acknowledgement would be a loss, because a retry can succeed");
     let mut reading =
         |payload: &'static str| publish(&mut device, message("readings", payload, Qos::ExactlyOnce, 2));
