@@ -27,7 +27,7 @@ pub struct Backlog {
 
 /// Moves the session past what retention has removed.
 pub async fn backlog_of(front: &Front, connected: &mut Connected) -> Result<Backlog, DeviceError> {
-    let Connected { link, state, .. } = connected;
+    let Connected { link, state, is_resumed } = connected;
     let bindings = Arc::clone(&front.devices.bindings().borrow());
     let streams: Vec<&Stream> =
         bindings.readable().filter(|stream| state.position(stream).is_some()).collect();
@@ -55,6 +55,8 @@ pub async fn backlog_of(front: &Front, connected: &mut Connected) -> Result<Back
         state.progress.in_flight.retain(|delivery| !delivery.is_received);
         link.publish(Vec::new(), Vec::from_iter(std::mem::take(&mut state.held_ids))).await?;
     }
+    // Only after a recovery or restore does a session that is not resumed have subscriptions.
+    backlog.has_gap |= !*is_resumed && !state.subscriptions.is_empty();
     Ok(backlog)
 }
 

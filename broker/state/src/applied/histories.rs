@@ -53,6 +53,7 @@ impl Applied {
             self.histories.ends.insert((id, history), topic.queues.iter().map(|range| range.max).collect());
             self.dirty.insert(RecordKey::HistoryEnds((id, history)));
         }
+        self.mark_sessions_rolled_back();
         self.dismiss_partition_group_members();
         Answer::ConfigSet(true)
     }

@@ -463,3 +463,19 @@ fn a_cursor_from_the_lost_entries_of_another_broker_group_skips_no_new_message()
     let position = home.connect("sensor", |_| {}).state.position(&bindings.topics["plant"].streams[0]);
     assert_eq!((position, bindings.closed_at(2)), (Some(40), Some(40)), "loss");
 }
+
+#[test]
+fn after_a_recovery_a_session_forgets_its_packet_ids_and_is_not_present_until_its_client_is_heard() {
+    let (mut home, sent) = (Home::new(), device_message("a", "1", false));
+    let epoch = home.connect("sensor", |_| {}).epoch;
+    home.subscribe(epoch, &["a"], &[]);
+    home.publish((epoch, 1), &[(7, &sent)], &[]);
+    home.replica.propose(&Command::BeginHistory(crate::command::BeginHistory { at: UnixMillis(START) }));
+    assert!(!home.connect("sensor", |_| {}).is_resumed);
+    let told = home.connect("sensor", |_| {});
+    assert_eq!((told.is_resumed, told.state.subscriptions.len()), (false, 1));
+    home.publish((told.epoch, 1), &[(7, &sent)], &[]);
+    assert_eq!(home.stored(), 2, "loss");
+    let next = home.connect("sensor", |_| {});
+    assert!(next.is_resumed && next.state.held_ids.contains(&7));
+}

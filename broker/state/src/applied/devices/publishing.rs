@@ -55,6 +55,7 @@ impl Applied {
             }
         }
         self.change_session(head.epoch, |session| {
+            session.note_client_heard();
             (session.published, session.published_messages) = (head.sequence, head.messages);
             (session.state.held_ids, session.not_stored) = (held, not_stored.clone());
         });

@@ -58,6 +58,8 @@ pub struct DeviceSession {
     pub(super) reported: u64,
     /// If the last connection was lost with its node: when the leader last heard of that node.
     pub(super) node_heard_at: Option<UnixMillis>,
+    /// A recovery or restore may have taken entries of it back, and its client has not been heard since.
+    pub(super) is_rolled_back: bool,
 }
 
 extended_fields!(DeviceSession {
@@ -78,7 +80,7 @@ extended_fields!(DeviceSession {
     published_messages,
     not_stored,
     subscribed;
-    reported + { node_heard_at };
+    reported + { node_heard_at, is_rolled_back };
 });
 
 impl DeviceSession {
@@ -124,8 +126,14 @@ impl DeviceSession {
             + held_ids.len() * HELD_ID_BYTES
     }
 
+    /// A connection from before the recovery counts as resumed, and its client has not been told.
+    pub(super) fn note_client_heard(&mut self) {
+        self.is_rolled_back &= self.is_resumed;
+    }
+
     /// A cursor never moves back, and stays if the report leaves it out.
     fn set_progress(&mut self, progress: Progress) {
+        self.note_client_heard();
         let own = &mut self.state.progress;
         for (stream, offset) in progress.cursors {
             let cursor = own.cursors.entry(stream).or_default();
@@ -269,6 +277,12 @@ impl Applied {
             let bindings = &self.devices.bindings;
             session.state.progress.cursors.retain(|stream, _| bindings.stream(*stream).is_some());
             forget_passed_options(&mut session.state, bindings);
+            if old.is_rolled_back {
+                // Both sides must forget their packet ids, or one would take a new message for a duplicate.
+                (session.is_resumed, session.is_rolled_back) = (false, true);
+                session.state.held_ids.clear();
+                session.state.progress.in_flight.retain(|delivery| !delivery.is_received);
+            }
             if defects::is_active(Defect::HeldIdsForgotten) {
                 session.state.held_ids.clear();
             }
@@ -339,6 +353,14 @@ impl Applied {
             }
         }
         DeviceAnswer::Changed(self.expire_retained(max) + due.len() > 0)
+    }
+
+    pub(in crate::applied) fn mark_sessions_rolled_back(&mut self) {
+        for (epoch, session) in &mut self.devices.sessions.by_epoch {
+            let session = Arc::make_mut(session);
+            (session.is_resumed, session.is_rolled_back) = (true, true);
+            self.dirty.insert(RecordKey::DeviceSession(*epoch));
+        }
     }
 
     /// Whether the session is offline, and its will is due.
