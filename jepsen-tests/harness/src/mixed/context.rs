@@ -85,6 +85,8 @@ pub struct Context {
     pub events: Mutex<Vec<(Duration, String, String)>>,
     /// The steps are over, and the clients stop causing faults.
     pub is_calm: AtomicBool,
+    /// The cluster was recovered or restored.
+    pub has_new_history: AtomicBool,
     /// The topics that may have lost messages which an MQTT session was owed.
     pub topics_with_gaps: Mutex<Vec<Topic>>,
     /// Counts the deletions of topics. Readers that keep offsets hold it while they work, because an operator stops
@@ -112,6 +114,7 @@ impl Context {
             progress: Mutex::default(),
             events: Mutex::default(),
             is_calm: AtomicBool::new(false),
+            has_new_history: AtomicBool::new(false),
             topics_with_gaps: Mutex::default(),
             deletions: RwLock::default(),
         })

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -317,6 +318,7 @@ impl Operator {
         let config = self.site.cluster.config_path(Broker(first)).display().to_string();
         self.site.shell.run(&[command, &["--config", &config]].concat()).await?;
         self.record(Change::new(Effect::Ends(Reason::LostTail), None, self.until_now(lost_from)));
+        self.context.has_new_history.store(true, Ordering::Relaxed);
         let mut nodes = NODES;
         nodes.sort_by_key(|node| *node != first);
         self.start(&nodes)

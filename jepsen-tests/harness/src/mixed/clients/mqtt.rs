@@ -1,6 +1,7 @@
 //! MQTT 3.1.1 with persistent sessions. A message has the name `TOPIC/TAG/KEY`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -129,16 +130,17 @@ impl MqttReader {
         Ok(connection)
     }
 
-    /// A client that is told of a new session knows that earlier messages may be missing.
+    /// Session Present 0 reports a gap. After a recovery it only resets the packet ids, and the backlog stays owed.
     fn account_for_lost_session(&self, actor: &Actor) {
         actor.log("has subscribed again after Session Present 0");
         let (context, name) = (&actor.context, self.share.as_ref().unwrap_or(&actor.name));
         let mut accounts = context.accounts.lock();
-        if !context.topics_with_gaps.lock().contains(&actor.topic) {
+        if context.topics_with_gaps.lock().contains(&actor.topic) {
+            let change = Change::new(Effect::Ends(Reason::SessionEnded), None, Duration::ZERO..context.now());
+            accounts.change(Change { subscribers: Clients::Only(name.clone()), ..change });
+        } else if !context.has_new_history.load(Ordering::Relaxed) {
             accounts.report(Fault::SessionLost, name, format!("at {:.3?}", context.now()));
         }
-        let change = Change::new(Effect::Ends(Reason::SessionEnded), None, Duration::ZERO..context.now());
-        accounts.change(Change { subscribers: Clients::Only(name.clone()), ..change });
     }
 }
 
