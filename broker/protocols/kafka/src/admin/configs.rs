@@ -2,7 +2,7 @@
 
 use ledgermq_admin::Change;
 use ledgermq_common::audit::json;
-use ledgermq_common::topic_config::{RETENTION_MS, Setting, TopicConfig, Values};
+use ledgermq_common::topic_config::{RETENTION_BYTES, RETENTION_MS, Setting, TopicConfig, Values};
 use ledgermq_edge::users::Intent;
 use ledgermq_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -193,6 +193,10 @@ async fn replace(
             settings::read(resource.configs.iter().map(|of| (of.name.as_str(), of.value.as_deref())))?;
         for setting in CONFIGS.iter().filter(|setting| present.get(setting).is_some()) {
             changes.entry(setting.key.to_owned()).or_default();
+        }
+        // This request must repeat every value, which is no decision to activate a limit that deletes data.
+        if changes.get(RETENTION_BYTES.key).map(String::as_str) == present.get(&RETENTION_BYTES) {
+            changes.remove(RETENTION_BYTES.key);
         }
         Ok(changes)
     };

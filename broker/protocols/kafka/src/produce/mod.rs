@@ -228,7 +228,7 @@ impl Checker<'_> {
         if self.acks == -1 {
             rules::check_replicas(call, &topic.config, partition.group).await?;
         }
-        let rules = Rules::of(call, &topic.config, &header);
+        let rules = Rules::of(call, &topic.config, partition.group, &header);
         let mut log_append_time = -1;
         if topic.config.has_log_append_time() {
             batch.verify_checksum()?;

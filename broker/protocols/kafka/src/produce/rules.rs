@@ -1,12 +1,15 @@
 //! The topic configs that concern a produced batch. They cost nothing unless they are set.
+//!
+//! Release 13f8ec9 only stored them, so they take effect at feature level 4 and not in the middle of a rolling upgrade.
 
 use std::ops::RangeInclusive;
 
-use ledgermq_common::GroupName;
+use ledgermq_common::headers::HEADERS_BYTES_MAX;
 use ledgermq_common::topic_config::{
     COMPRESSION_TYPE, MAX_DECOMPRESSED_BYTES, MIN_INSYNC_REPLICAS, Setting, TIMESTAMP_AFTER_MAX_MS,
     TIMESTAMP_BEFORE_MAX_MS, TopicConfig,
 };
+use ledgermq_common::{GroupName, features};
 use ledgermq_edge::record_batches::NewBatch;
 use ledgermq_kafka::ErrorCode;
 use ledgermq_records::{BatchHeader, Codec, RECORD_BYTES_MAX, Record};
@@ -17,7 +20,14 @@ use crate::limits::MESSAGE_BYTES_DEFAULT;
 
 const NO_TIMESTAMP: i64 = -1;
 
+fn are_enforced(call: &Call, group: &GroupName) -> bool {
+    call.edge().leaders().feature_level(group) >= features::PARTITION_RETENTION
+}
+
+#[derive(Default)]
 pub(super) struct Rules {
+    /// An older replica would show all headers to the other protocols.
+    limits_headers: bool,
     timestamps: Option<RangeInclusive<i64>>,
     record_bytes_max: Option<usize>,
     /// The topic's, if the batch has another one.
@@ -25,7 +35,11 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    pub fn of(call: &Call, config: &TopicConfig, header: &BatchHeader) -> Self {
+    pub fn of(call: &Call, config: &TopicConfig, group: &GroupName, header: &BatchHeader) -> Self {
+        if !are_enforced(call, group) {
+            let limits_headers = header.bytes > HEADERS_BYTES_MAX || header.codec != Codec::None;
+            return Self { limits_headers, ..Self::default() };
+        }
         let limit =
             |setting: &Setting| config.get(setting)?.parse::<i64>().ok().filter(|limit| *limit < i64::MAX);
         let (before, after) = (limit(&TIMESTAMP_BEFORE_MAX_MS), limit(&TIMESTAMP_AFTER_MAX_MS));
@@ -45,11 +59,16 @@ impl Rules {
             Some("zstd") => Codec::Zstd,
             _ => header.codec,
         };
-        Self { timestamps, record_bytes_max, codec: (codec != header.codec).then_some(codec) }
+        Self {
+            limits_headers: false,
+            timestamps,
+            record_bytes_max,
+            codec: (codec != header.codec).then_some(codec),
+        }
     }
 
     pub fn apply(&self, mut validated: NewBatch) -> Result<NewBatch, Rejection> {
-        if self.timestamps.is_some() || self.record_bytes_max.is_some() {
+        if self.limits_headers || self.timestamps.is_some() || self.record_bytes_max.is_some() {
             let mut first = None;
             validated.batch.walk(|record| {
                 if first.is_none() {
@@ -81,9 +100,16 @@ impl Rules {
             );
             return Some(Rejection::new(ErrorCode::INVALID_TIMESTAMP, why));
         }
-        let limit = self.record_bytes_max?;
-        let parts = headers.flat_map(|(name, value)| [Some(name.as_bytes()), value]).chain([key, value]);
-        let bytes: usize = parts.flatten().map(<[u8]>::len).sum();
+        let length = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
+        let header_bytes: usize = headers.map(|(name, value)| name.len() + length(value)).sum();
+        if self.limits_headers && header_bytes > HEADERS_BYTES_MAX {
+            let why = format!(
+                "the headers have {header_bytes} bytes; the limit is {HEADERS_BYTES_MAX} until `ledgermq admin \
+                 cluster upgrade` raises the feature level to 4"
+            );
+            return Some(Rejection::new(ErrorCode::MESSAGE_TOO_LARGE, why));
+        }
+        let (limit, bytes) = (self.record_bytes_max?, header_bytes + length(key) + length(value));
         (bytes > limit).then(|| {
             let why = format!(
                 "the record has {bytes} bytes; the topic's max.decompressed.message.bytes is {limit}"
@@ -104,7 +130,7 @@ pub(super) async fn check_replicas(
     let members =
         cluster.as_ref().and_then(|cluster| cluster.groups.get(group)).map_or(&[][..], |of| &of.members);
     let needed = wanted.min(members.len());
-    if needed <= members.len() / 2 + 1 {
+    if needed <= members.len() / 2 + 1 || !are_enforced(call, group) {
         return Ok(());
     }
     let nodes = call.front.shared.directory.survey().await.map(|survey| survey.nodes).unwrap_or_default();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ledgermq_common::{GroupName, TopicName, features};
 use ledgermq_edge::producers::TransactionPartitions;
 use ledgermq_kafka::{ApiVersionsResponse, ErrorCode, FinalizedFeature, SupportedFeature};
@@ -25,8 +26,14 @@ pub(crate) struct AddedPartitions(Mutex<(Epoch, Partitions)>);
 
 pub(crate) async fn offer_version_2(call: &Call, response: &mut ApiVersionsResponse) {
     let is_enabled = async {
-        let home = call.edge().home_group(&call.context).await.ok()?;
-        call.edge().all_know(&call.context, &home, features::TRANSACTION_EPOCHS).await.ok()
+        // A transaction may have partitions in any broker group.
+        let cluster = call.edge().topology().cluster()?;
+        let asked: Vec<_> = cluster
+            .groups
+            .keys()
+            .map(|group| call.edge().all_know(&call.context, group, features::TRANSACTION_EPOCHS))
+            .collect();
+        Some(join_all(asked).await.iter().all(|known| matches!(known, Ok(true))))
     };
     if tokio::time::timeout(LEVEL_WAIT, is_enabled).await == Ok(Some(true)) {
         response.supported_features.push(SupportedFeature {
