@@ -14,8 +14,9 @@ use crate::Call;
 /// Epochs this close differ by elections. Two restores of one backup begin at two of a million epochs.
 const SAME_HISTORY_WITHIN: u32 = 256;
 
+/// The first history appears as 1, because a client that tracks no epochs may commit with 0.
 pub(crate) fn epoch_of(bounds: Bounds) -> i32 {
-    bounds.history.map_or(-1, u32::cast_signed)
+    bounds.history.map_or(-1, |history| history.max(1).cast_signed())
 }
 
 fn current_epoch(call: &Call, group: &GroupName) -> u32 {
@@ -47,7 +48,8 @@ pub(crate) async fn offset_to_commit(
     partition: i32,
     (offset, epoch): (i64, i32),
 ) -> Result<i64, ErrorCode> {
-    let (Ok(seen), Some(partition)) = (u32::try_from(epoch), topic.partition(partition.cast_unsigned()))
+    let (Ok(seen @ 1..), Some(partition)) =
+        (u32::try_from(epoch), topic.partition(partition.cast_unsigned()))
     else {
         return Ok(offset);
     };

@@ -149,7 +149,7 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
     assert_eq!(fetch(client, abandoned), Err(ErrorCode::UNKNOWN_LEADER_EPOCH));
     member.client = Client::of(node);
     assert_eq!(member.commit(TOPIC, 0, 3), ErrorCode::UNKNOWN_MEMBER_ID);
-    for (committed_leader_epoch, stored) in [(old, 1), (new, 3)] {
+    for (committed_leader_epoch, stored) in [(0, 3), (old, 1), (new, 3)] {
         let partitions = vec![OffsetCommitRequestPartition {
             committed_offset: 3,
             committed_leader_epoch,
