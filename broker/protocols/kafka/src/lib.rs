@@ -87,7 +87,7 @@ impl Front {
             node,
             counters,
             pending_members: groups::PendingMembers::default(),
-            request_memory: ledgermq_listener::RequestMemory::of(true).permits(),
+            request_memory: Arc::new(Semaphore::new(limits::REQUEST_MEMORY_BYTES_MAX)),
             validations: Arc::new(Semaphore::new(cores.min(limits::LONG_VALIDATIONS_MAX))),
         };
         Self { shared: Arc::new(shared) }

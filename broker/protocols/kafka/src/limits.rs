@@ -9,7 +9,8 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// One request of a client that still has to authenticate.
 pub(crate) const ANONYMOUS_REQUEST_BYTES_MAX: usize = 8 * 1024;
 /// The buffers of all requests that a node is reading or executing. Beyond it, the node stops reading.
-pub(crate) use ledgermq_listener::REQUEST_MEMORY_BYTES_MAX;
+/// Producers reach it under backpressure, so it leaves a part of the node's request memory to the other protocols.
+pub(crate) const REQUEST_MEMORY_BYTES_MAX: usize = ledgermq_listener::REQUEST_MEMORY_BYTES_MAX / 4 * 3;
 /// The default of the topic setting `max.message.bytes`, which limits one batch: room for the largest record.
 pub(crate) const MESSAGE_BYTES_DEFAULT: usize = RECORD_BYTES_MAX + HEADER_BYTES;
 /// Longer client ids are shortened.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use ledgermq_kafka::LENGTH_BYTES;
+use ledgermq_listener::RequestMemory;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -23,8 +24,8 @@ const ROOMY_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 /// An idle connection gives up a charged buffer after this time.
 const KEEP_BUFFER: Duration = Duration::from_secs(1);
 
-/// A share of the node's request memory.
-pub(crate) type Memory = Arc<OwnedSemaphorePermit>;
+/// A share of this front's limit, and of the node's request memory.
+pub(crate) type Memory = Arc<[OwnedSemaphorePermit; 2]>;
 
 pub(super) struct Frame {
     /// Without the length.
@@ -115,7 +116,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
     /// Waits for request memory.
     pub async fn charge(&mut self, bytes: usize) -> Memory {
         let permits = Arc::clone(&self.node_memory).acquire_many_owned(bytes as u32).await;
-        Arc::new(permits.expect("the semaphore is never closed"))
+        let shared = RequestMemory::of(true).permits().acquire_many_owned(bytes as u32).await;
+        Arc::new([permits, shared].map(|permits| permits.expect("the semaphore is never closed")))
     }
 
     fn announced(&self) -> Option<usize> {
