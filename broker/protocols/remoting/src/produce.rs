@@ -152,8 +152,12 @@ pub async fn send(
     };
     let mut decisions = Vec::new();
     for ((send, attempt), outcome) in sends.iter().zip(&mut attempts).zip(&mut outcomes) {
-        if outcome.as_ref().is_ok_and(|stored| attempt.is_ambiguous(stored)) {
-            let own = &messages[send.messages.clone()];
+        let own = &messages[send.messages.clone()];
+        let is_ambiguous = match &*outcome {
+            Ok(stored) => attempt.is_ambiguous(stored),
+            Err(refusal) => attempt.is_undecided() && may_duplicate_ended_message(refusal, own),
+        };
+        if is_ambiguous {
             decisions.push(store_unless_retry(front, group, connection, (send, attempt), own, outcome));
         }
     }
@@ -200,6 +204,12 @@ fn conclude(
     Ok(request.answer(response::SUCCESS).with_header(&answer))
 }
 
+/// The leader rejects the duplicate of a recalled or rolled-back message, but a producer may send one `Message` again.
+fn may_duplicate_ended_message(refusal: &Refusal, messages: &[Message]) -> bool {
+    refusal.code == response::MESSAGE_ILLEGAL
+        && messages.iter().any(|it| matches!(it.message_type, MessageType::Transaction | MessageType::Delay))
+}
+
 /// Stores the messages that the leader took for duplicates once more, unless the send is a retry.
 async fn store_unless_retry(
     front: &Front,
@@ -209,6 +219,12 @@ async fn store_unless_retry(
     own: &[Message],
     result: &mut Outcome,
 ) {
+    if result.is_err() {
+        let mut messages = own.to_vec();
+        front.resends().renew(attempt, &mut messages);
+        *result = send.store(front, group, messages).await;
+        return;
+    }
     let (Ok(stored), Some(first)) = (&mut *result, own.first()) else { return };
     let duplicate = Duplicate { attempt, first, stored, is_one_way: send.is_one_way };
     if resends::is_retry(front, group, connection, &send.context(), duplicate).await {

@@ -210,6 +210,10 @@ impl Attempt {
         self.kind == Kind::Undecided && stored.iter().any(|stored| stored.is_repeat)
     }
 
+    pub fn is_undecided(&self) -> bool {
+        self.kind == Kind::Undecided
+    }
+
     pub fn needs_nonce(&self) -> bool {
         matches!(self.kind, Kind::New(_))
     }
