@@ -222,10 +222,11 @@ impl Connection {
                     let problem = Problem::of_refusal(rejection.refused);
                     Ack { packet_id, reason: problem.reason, properties: self.explain(&problem) }
                 }
-                // The client would send it again after every reconnect (MQTT 3.1.1, 3.3.5).
+                // MQTT 3.1.1, 3.3.5 offers two outcomes. After a close, the client would repeat the message and
+                // get nothing else through; after an acknowledgement, it would discard its only copy.
                 Err(Rejection { refused, is_final: true }) => {
                     self.count_dropped(&refused);
-                    Ack::new(packet_id)
+                    continue;
                 }
                 // Closing makes the client retry. The stored messages are still acknowledged, or it would repeat them too.
                 Err(rejection) => {

@@ -150,7 +150,8 @@ fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
     assert_eq!(publish(&mut device, foreign()), Reason::NOT_AUTHORIZED);
     let mut old =
         Mqtt::connect(node, &as_user(Connect { version: Version::V3_1_1, ..transient("9") }, FLEET));
-    assert_eq!(publish(&mut old, foreign()), Reason::SUCCESS, "MQTT 3.1.1 cannot reject a message");
+    // MQTT 3.1.1 cannot reject it, so the next packet acknowledges the later message.
+    old.send(Packet::Publish(foreign()));
     old.publish("plant/9/temp", ["later"]);
     assert_eq!(metric(node, "ledgermq_mqtt_messages_dropped_total", ""), 1);
     Mqtt::connect(node, &as_user(transient("8"), FLEET)).publish("plant/8/temp", ["own"]);
