@@ -124,7 +124,6 @@ pub const KNOWN_FAULTS: &[(&[Feature], &str)] = &[
         &[AddGroup, CreateAgain],
         "creating a topic again puts it into the new broker group without its settings",
     ),
-    (&[Shares, DenyRule], "the waiting poll of a share delivers after a Deny"),
 ];
 
 const PROTOCOLS: [Feature; 5] = [Grpc, Remoting, Kafka, Mqtt, Http];
