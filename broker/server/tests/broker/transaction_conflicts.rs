@@ -210,3 +210,17 @@ fn a_parked_half_message_is_found_and_its_checks_are_resumed() {
     assert_eq!(open.expect("listed").into_inner().transactions, [], "a decided transaction stays decided");
     assert_eq!(bodies(&query(&mut wire, &by_key("RMQ_SYS_TRANS_HALF_TOPIC", "order"))), ["parked"]);
 }
+
+#[test]
+fn a_rolled_back_message_is_sent_again_on_another_connection() {
+    let (cluster, _) = start(1, |_| {});
+    for outcome in [ROLLBACK, COMMIT] {
+        let mut wire = connect(&cluster);
+        let sent = send_half(&mut wire, "again", "");
+        assert_eq!(
+            wire.call(request::END_TRANSACTION, &end(&sent, "again", outcome, false)).code,
+            response::SUCCESS
+        );
+    }
+    assert_eq!(bodies(&query(&mut connect(&cluster), &by_key("orders", "order"))), ["again"]);
+}
