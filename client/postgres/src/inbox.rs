@@ -28,7 +28,7 @@ const HAS_OTHER_METADATA: &str = "
         WHERE (consumer_group, topic, message_id) = ($1, $2, $3)
             AND body_md5 > $4 AND substr(body_md5, 1, 16) = $4 AND body_md5 <> $4 || $5)";
 
-/// Properties that the SDK or the broker write anew for each send or delivery of one message.
+/// Properties that the SDK or the broker set again for each send or delivery of one message.
 const WRITTEN_ANEW: [&str; 9] = [
     "traceparent",
     "tracestate",
