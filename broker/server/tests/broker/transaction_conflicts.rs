@@ -213,7 +213,7 @@ fn a_parked_half_message_is_found_and_its_checks_are_resumed() {
 
 #[test]
 fn a_rolled_back_message_is_sent_again_on_another_connection() {
-    let (cluster, _) = start(1, |_| {});
+    let (cluster, _) = start(3, |_| {});
     for outcome in [ROLLBACK, COMMIT] {
         let mut wire = connect(&cluster);
         let sent = send_half(&mut wire, "again", "");

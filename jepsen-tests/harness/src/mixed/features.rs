@@ -239,7 +239,8 @@ mod tests {
         let drawn: Vec<Features> = (0..400).map(|seed| draw(seed, &[])).collect();
         assert!(drawn.iter().all(|features| !features.is_empty()));
         for (a, b) in Feature::all().flat_map(|a| Feature::all().map(move |b| (a, b))) {
-            let is_known = KNOWN_FAULTS.iter().any(|(known, _)| known.iter().all(|it| [a, b].contains(it)));
+            let is_needed = |it: &Feature| [a, b].iter().any(|own| own == it || own.prerequisites() == [*it]);
+            let is_known = KNOWN_FAULTS.iter().any(|(known, _)| known.iter().all(is_needed));
             assert_eq!(drawn.iter().any(|it| it.contains(&a) && it.contains(&b)), !is_known, "{a} with {b}");
         }
     }

@@ -83,7 +83,7 @@ pub async fn follow_history(
     );
     if !command.cuts.is_empty() {
         if propose(hosted, Command::SettleStreams(command)).await? == DeviceAnswer::Full {
-            tracing::error!(%group, "too many closed streams: MQTT sessions may skip new messages of this recovered broker group");
+            tracing::error!(%group, "too many closed streams: device sessions may skip new messages of this recovered broker group");
         }
         bindings::changed(hosted);
     }
