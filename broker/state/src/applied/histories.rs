@@ -58,6 +58,11 @@ impl Applied {
         Answer::ConfigSet(true)
     }
 
+    /// The time of the last recovery or restore.
+    pub(super) fn history_began(&self) -> Option<UnixMillis> {
+        self.histories.begun.last_key_value().map(|(_, (at, _))| *at)
+    }
+
     fn insert_history(&mut self, history: u32, at: (UnixMillis, PhysicalOffset)) {
         self.histories.begun.insert(history, at);
         self.offsets.first_mark = self.offsets.first_mark.max(ResetMark(first_number(history)));

@@ -224,3 +224,26 @@ fn offsets_in_the_home_group_move_back_with_another_broker_group() {
     });
     assert_eq!(member.commit(TOPIC, 0, 3), ErrorCode::UNKNOWN_MEMBER_ID);
 }
+
+#[test]
+fn a_transactional_producer_gets_no_epoch_that_a_recovery_has_lost() {
+    let mut cluster = start(1);
+    let node = &mut cluster.nodes[0];
+    let init = |node: &Node| {
+        let request = InitProducerIdRequest {
+            transactional_id: Some("teller".to_owned()),
+            transaction_timeout_ms: 60_000,
+            ..Default::default()
+        };
+        eventually("a producer id", || {
+            let response = Client::of(node).call(4, &request);
+            (response.error_code == ErrorCode::NONE)
+                .then_some((response.producer_id, response.producer_epoch))
+        })
+    };
+    init(node);
+    let copy = save(node, 0);
+    let lost = init(node);
+    recover(node, 0, &copy);
+    assert_ne!(init(node).0, lost.0);
+}

@@ -289,9 +289,13 @@ impl Applied {
             self.expire_transactional_ids();
             self.producers.coordinator.by_name.insert(name.clone(), number);
         }
+        let history_began = self.history_began();
         Ok(self.update_transactional_id(known.unwrap_or(number), |id| {
             id.fence(now);
-            if known.is_none() || id.producer.epoch == EPOCH_MAX {
+            // The lost entries may have used the next epochs of a producer id from before a recovery.
+            let is_of_former_history =
+                history_began.is_some_and(|at| id.producer.producer / NUMBERS_PER_MS <= at.get());
+            if known.is_none() || is_of_former_history || id.producer.epoch == EPOCH_MAX {
                 id.producer = ProducerEpoch { producer: number, epoch: 0 };
             }
             (id.name, id.incarnation, id.timeout_ms) = (name, number, timeout_ms);
