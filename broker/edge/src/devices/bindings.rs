@@ -32,6 +32,14 @@ impl Edge {
     }
 
     pub async fn unbind_topic(&self, context: &CallContext, name: &TopicName) -> Result<Bindings, Refused> {
+        // The home learns of new queues only periodically, and sessions are owed their messages too. A deleted topic,
+        // or one with too many queues, must still be unbound.
+        if self.device_bindings(context).await?.topics.contains_key(name.as_str())
+            && let Err(refused) = self.bind_topic(context, name).await
+            && !matches!(refused.code, Code::TopicNotFound | Code::PreconditionFailed)
+        {
+            return Err(refused);
+        }
         self.bindings_after(context, Request::Unbind(name.to_string())).await
     }
 

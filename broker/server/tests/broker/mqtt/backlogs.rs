@@ -158,3 +158,17 @@ fn retained_messages_continue_after_a_reconnect_and_no_value_goes_backwards() {
         "order"
     );
 }
+
+#[test]
+fn an_unbind_keeps_the_backlog_of_a_topic_that_was_just_created_again() {
+    let cluster = start_with(1, two_groups);
+    let node = &cluster.nodes[0];
+    subscribe_and_leave(node, "device", "plant/#");
+    admin(node, "PUT", "/v1/topics/plant?queues=1", &Value::Null);
+    admin(node, "PUT", "/v1/mqtt/bindings/plant", &Value::Null);
+    admin(node, "DELETE", "/v1/topics/plant", &Value::Null);
+    admin(node, "PUT", "/v1/topics/plant?queues=1", &Value::Null);
+    admin(node, "POST", "/v1/topics/plant/messages", &json!(7));
+    admin(node, "DELETE", "/v1/mqtt/bindings/plant", &Value::Null);
+    assert_eq!(Mqtt::connect(node, &persistent("device")).receive(), "7", "loss");
+}
