@@ -227,7 +227,7 @@ fn offsets_in_the_home_group_move_back_with_another_broker_group() {
 
 #[test]
 fn a_transactional_producer_gets_no_epoch_that_a_recovery_has_lost() {
-    let mut cluster = start(1);
+    let mut cluster = start(1, 1);
     let node = &mut cluster.nodes[0];
     let init = |node: &Node| {
         let request = InitProducerIdRequest {
