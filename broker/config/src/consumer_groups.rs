@@ -11,7 +11,7 @@ pub(crate) const SOURCE: &str = include_str!("consumer_groups.rs");
 pub struct ConsumerGroupsSection {
     /// Create an unknown consumer group when its first consumer arrives (RocketMQ's
     /// `autoCreateSubscriptionGroup`). If `false`, only `ledgermq admin group set` creates consumer groups,
-    /// and they never expire.
+    /// and they never expire. Kafka's groups are always created by their consumers.
     pub auto_create: bool,
     /// Automatic creation stops when a broker group has this many consumer groups. Administrators can still
     /// create more.

@@ -13,7 +13,7 @@ pub(crate) const SOURCE: &str = include_str!("topics.rs");
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TopicsSection {
-    /// Create an unknown topic on the first send to it. Consumers never create topics.
+    /// Create an unknown topic on the first send to it. Of the consumers, only Kafka's can ask for the same.
     pub auto_create: bool,
     /// Automatic creation stops when a broker group has this many topics. Administrators can still create
     /// more.
