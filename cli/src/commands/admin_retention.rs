@@ -41,12 +41,7 @@ pub async fn set(
     retention: Retention,
     yes: bool,
 ) -> anyhow::Result<(String, Value)> {
-    if let Retention::Ms(ms) = retention
-        && !yes
-        && output::is_interactive()
-    {
-        confirm_deletion(admin, &topic, ms).await?;
-    }
+    confirm(admin, &topic, retention, yes).await?;
     let retention_ms = match retention {
         Retention::Default => None,
         Retention::Forever => Some(0),
@@ -56,6 +51,25 @@ pub async fn set(
     let answer = admin.set_topic_retention(request).await?;
     let kept = answer.parts.first().map(kept_for).unwrap_or_default();
     Ok((format!("retention of topic {topic}: {kept}"), as_json(&answer)))
+}
+
+/// Asks a person at a terminal before a retention that may delete messages.
+pub async fn confirm(admin: &Admin, topic: &str, retention: Retention, yes: bool) -> anyhow::Result<()> {
+    match retention {
+        _ if yes || !output::is_interactive() => Ok(()),
+        Retention::Forever => Ok(()),
+        Retention::Ms(ms) => confirm_deletion(admin, topic, ms).await,
+        // Brokers do not report the default of a topic that overrides it.
+        Retention::Default => {
+            let present = admin.show_retention(wire::ShowRetentionRequest { topic: topic.to_owned() }).await;
+            output::confirm(
+                &format!(
+                    "This deletes any messages of topic {topic} that are older than the default retention"
+                ),
+                present.is_ok_and(|present| present.parts.iter().all(|part| !part.own_retention)),
+            )
+        }
+    }
 }
 
 /// Asks unless the topic is known to have no message beyond the retention.

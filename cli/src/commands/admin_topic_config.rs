@@ -2,7 +2,9 @@
 
 use clap::{ArgGroup, Args};
 use ledgermq_client::Admin;
-use ledgermq_common::topic_config::{Effect, PERM, READ_QUEUES, SETTINGS, Setting, WRITE_QUEUES, perm};
+use ledgermq_common::topic_config::{
+    Effect, PERM, READ_QUEUES, RETENTION_MS, SETTINGS, Setting, WRITE_QUEUES, perm,
+};
 use ledgermq_proto::admin as wire;
 use serde_json::{Value, json};
 
@@ -44,11 +46,22 @@ fn settings_help() -> String {
     format!("Settings:{}", SETTINGS.iter().map(row).collect::<String>())
 }
 
+/// The retention that the settings choose, unless it is unlimited or invalid. The last value of a key counts.
+fn limited_retention(settings: &[(String, String)]) -> Option<Retention> {
+    match settings.iter().rfind(|(key, _)| key == RETENTION_MS.key)?.1.trim() {
+        "" => Some(Retention::Default),
+        ms => ms.parse().ok().map(Retention::Ms),
+    }
+}
+
 pub async fn set(admin: &Admin, arguments: SetArgs, yes: bool) -> anyhow::Result<(String, Value)> {
     let SetArgs { name, settings, retention, groups } = arguments;
     // This call works at every feature level.
     if let Some(retention) = retention {
         return admin_retention::set(admin, name, retention, yes).await;
+    }
+    if let Some(retention) = limited_retention(&settings) {
+        admin_retention::confirm(admin, &name, retention, yes).await?;
     }
     let request = wire::ConfigureTopicRequest { name, groups, settings: settings.into_iter().collect() };
     let (text, value) = shown(&admin.configure_topic(request).await?);
@@ -122,4 +135,22 @@ fn shown(config: &wire::TopicConfigResponse) -> (String, Value) {
         })
     });
     (text, groups.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_among_the_settings_is_found_for_the_confirmation() {
+        for (line, expected) in [
+            ("perm=6", None),
+            ("retention.ms=-1", None),
+            ("retention.ms=", Some(Retention::Default)),
+            ("retention.ms=-1 retention.ms=1000 perm=6", Some(Retention::Ms(1000))),
+        ] {
+            let settings = Vec::from_iter(line.split(' ').map(|text| key_and_value(text).unwrap()));
+            assert_eq!(limited_retention(&settings), expected, "{line}");
+        }
+    }
 }

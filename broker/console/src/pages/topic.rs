@@ -274,8 +274,19 @@ pub async fn set_retention(page: &Page) -> Result<Reply> {
             Err(error) => return Err(Failure::invalid(format!("retention: {error}"))),
         },
     };
-    if let Some(ms) = retention_ms.filter(|ms| *ms > 0 && page.params.get("older") != "delete") {
-        page.require(Intent::UpdateTopic(&name))?;
+    page.require(Intent::UpdateTopic(&name))?;
+    let is_confirmed = page.params.get("older") == "delete";
+    // Brokers do not report the default of a topic that overrides it.
+    if retention_ms.is_none() && !is_confirmed {
+        let present = page.admin.show_retention(wire::ShowRetentionRequest { topic: name.clone() }).await?;
+        if present.parts.iter().any(|part| part.own_retention) {
+            return Err(Failure::invalid(page.t(
+                "The default retention may be shorter and delete older messages. Choose “Delete them” to confirm.",
+                "默认保留时长可能更短，并会删除更早的消息。请选择“删除这些消息”以确认。",
+            )));
+        }
+    }
+    if let Some(ms) = retention_ms.filter(|ms| *ms > 0 && !is_confirmed) {
         let to_ms = page.now_ms.saturating_sub(ms).max(1);
         let older =
             messages::find(page, &name, By::StoredWithin(wire::StoredWithin { from_ms: 0, to_ms }), false)
