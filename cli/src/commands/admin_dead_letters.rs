@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use ledgermq_client::Admin;
+use ledgermq_common::output;
 use ledgermq_proto::admin as wire;
 use serde_json::{Value, json};
 use tokio::time::MissedTickBehavior;
@@ -125,15 +126,22 @@ async fn find(admin: &Admin, consumer_group: &str, letter: &str) -> anyhow::Resu
         return Ok(wire::Cursor { group: group.to_owned(), offset });
     }
     let mut pages = Pages::of(consumer_group.to_owned());
-    let mut found = None;
+    let (mut found, mut count) = (None, 0);
     // The newest, if it was given up more than once.
     while let Some(page) = pages.next(admin).await? {
+        count += page.iter().filter(|of| of.message_id == letter).count();
         found = page.into_iter().rev().find(|of| of.message_id == letter).or(found);
     }
     if found.is_none() {
         must_exist(admin, consumer_group).await?;
     }
     let found = found.with_context(|| format!("{consumer_group} has no dead letter {letter}"))?;
+    if count > 1 {
+        output::note(format_args!(
+            "{count} dead letters have this id; showing {}:{}. `ledgermq admin dlq list` has the positions of the others",
+            found.group, found.offset
+        ));
+    }
     Ok(wire::Cursor { group: found.group, offset: found.offset })
 }
 

@@ -24,7 +24,10 @@ pub async fn why(
         message_id: message_id.clone(),
         consumer_group: consumer_group.clone(),
     };
-    let (explained, answer) = tokio::join!(admin.explain_message(request.clone()), admin.why(request));
+    let by = Some(wire::query_messages_request::By::MessageId(message_id.clone()));
+    let query = wire::QueryMessagesRequest { topic: topic.clone(), by, max: 2, ..Default::default() };
+    let (explained, answer, matches) =
+        tokio::join!(admin.explain_message(request.clone()), admin.why(request), admin.query_messages(query));
     // Older releases have no explanation, and `Why` fails if any broker group is unavailable.
     let explanation = explained.ok().and_then(|explained| explained.explanation);
     let explanation = explanation.filter(|explanation| explanation.code != MessageState::Unknown.code());
@@ -49,6 +52,9 @@ pub async fn why(
     if let Some(ends) = ends {
         verdict = format!("{verdict}: {ends}");
         text.push_str(&format!("\nIts deliveries were {ends}."));
+    }
+    if matches.is_ok_and(|found| found.messages.len() > 1) {
+        text.push_str("\nSeveral records have this id, and this describes one; `ledgermq admin message query` lists them.");
     }
     for part in answer.parts.iter().filter(|part| !part.facts.is_empty()) {
         let facts: Vec<String> = part.facts.iter().map(admin_trace::fact_as_text).collect();
