@@ -34,5 +34,7 @@ pub(crate) const AUTHENTICATION_TIME: Duration = Duration::from_secs(30);
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(600);
 /// A client that has read nothing of a response for this long is disconnected.
 pub(crate) const WRITE_TIME: Duration = Duration::from_secs(60);
+/// What a socket holds unsent. With a buffer of megabytes, a slow reader would seem to read nothing for [`WRITE_TIME`].
+pub(crate) const UNSENT_BYTES_MAX: u32 = 256 * 1024;
 /// How long a request without a timeout of its own is held. Clients wait for 30 s by default.
 pub(crate) const REQUEST_TIME: Duration = Duration::from_secs(25);

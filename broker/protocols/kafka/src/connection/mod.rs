@@ -32,7 +32,9 @@ pub(crate) use self::input::Memory;
 use self::input::{Frame, Input};
 pub(crate) use self::output::Output;
 use self::session::Session;
-use crate::limits::{ANONYMOUS_REQUEST_BYTES_MAX, AUTHENTICATION_TIME, IDLE_TIME, REQUEST_BYTES_MAX};
+use crate::limits::{
+    ANONYMOUS_REQUEST_BYTES_MAX, AUTHENTICATION_TIME, IDLE_TIME, REQUEST_BYTES_MAX, UNSENT_BYTES_MAX,
+};
 use crate::produce::{self, Pipeline};
 use crate::sasl::Sasl;
 use crate::{Call, Front, dispatch};
@@ -87,6 +89,7 @@ pub(crate) async fn serve(front: Front, stream: ClientStream, leaving: Cancellat
     let counters = &front.shared.counters;
     let _connected = counters.connected();
     let (session, peer) = (Session::new(front.clone(), stream.info()), stream.info().peer_addr);
+    stream.limit_unsent_bytes(UNSENT_BYTES_MAX);
     let (reader, writer) = tokio::io::split(stream);
     let mut connection = Connection {
         front: front.clone(),
