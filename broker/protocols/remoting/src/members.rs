@@ -456,7 +456,14 @@ pub async fn send_back(
     };
     let context = connection.context(request, ANSWER_TIME);
     // What is sent back comes again: it has to be of a topic that may be read.
-    administration::permit_record(front, group, &context, physical_offset).await?;
+    administration::permit_record(
+        front,
+        group,
+        &context,
+        physical_offset,
+        asked.origin_message_id.as_deref(),
+    )
+    .await?;
     front.edge().send_back(group, &context, failed).await?;
     Ok(request.answer(response::SUCCESS))
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::{BodyEncoding, Message, MessageProperties, MessageType};
+use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, PhysicalOffset, QueueId, QueueOffset, rocketmq_names};
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::found::{self, HALF_TOPIC, PARKED_TOPIC};
@@ -261,20 +262,40 @@ async fn find_at_older_leader(
 }
 
 /// Whether who asks may read what lies there: any place may be named, also one of another topic.
+///
+/// It must also be the message with the `id`, because a recovery or restore assigns physical offsets again.
 pub async fn permit_record(
     front: &Front,
     group: &GroupName,
     context: &CallContext,
     physical_offset: u64,
+    id: Option<&str>,
 ) -> Result<(), Refusal> {
     let guard = front.edge().guard();
-    if !guard.is_on() {
+    // A client that has no other id repeats the offset.
+    let is_offset = |id: &str| {
+        id.parse::<OffsetId>().is_ok_and(|id| id.physical_offset.cast_unsigned() == physical_offset)
+    };
+    let id = id.filter(|id| !id.is_empty() && !is_offset(id));
+    if !guard.is_on() && id.is_none() {
         return Ok(());
     }
     let by = Some(By::Record(wire::Record { group: group.to_string(), physical_offset }));
     let query = wire::QueryMessagesRequest { by, max: 1, ..wire::QueryMessagesRequest::default() };
     for message in page(front, group, &context.by_this_node(), query).await?.messages {
         guard.authorize(context, [Intent::Seek(&message.topic)])?;
+        // The fields have the original id of a resent message, and an id that was not valid.
+        if let Some(id) = id
+            && id != message.message_id
+            && !message.remoting_fields.values().any(|value| value == id)
+        {
+            let remark = format!(
+                "originMsgId is \"{}\", but offset {physical_offset} holds another message; a recovery may have lost \
+                 it, so send it to the retry topic",
+                excerpt(id)
+            );
+            return Err(Refusal::new(response::MESSAGE_ILLEGAL, remark));
+        }
     }
     Ok(())
 }
