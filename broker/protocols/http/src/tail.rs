@@ -10,6 +10,7 @@
 //! | the topic gets more queues | they are read from their beginning |
 //! | a broker group was recovered or restored | a position beyond the lost end moves back; ids then name the history, as in `group-1@1000000007/0:12` |
 //! | retention has deleted unread messages | an event named `gap` |
+//! | the topic was created again | a problem; for that, ids name the time of its creation, as in `group-1~1798704410638/0:12` |
 //! | the topic is deleted, or the permission is withdrawn | the stream ends with a problem |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -73,10 +74,18 @@ request! {
 }
 
 type Queue = (GroupName, u32);
-/// The offsets that each queue holds, by broker group. A group without the topic has no queue.
-type Ranges = BTreeMap<GroupName, Result<Vec<Range<u64>>, Problem>>;
+type Ranges = BTreeMap<GroupName, Result<Part, Problem>>;
 /// The latest poll of a topic, and when it began.
 type LatestPoll = tokio::sync::Mutex<Option<(Instant, Arc<Ranges>)>>;
+
+/// The topic in one broker group. A group without the topic has no queue.
+#[derive(Default)]
+struct Part {
+    /// The offsets that each queue holds.
+    queues: Vec<Range<u64>>,
+    /// An older leader does not report it.
+    created_ms: Option<u64>,
+}
 
 /// The polls that the readers on this node share.
 #[derive(Default)]
@@ -94,9 +103,16 @@ impl Tails {
     }
 }
 
-/// The next offset of each queue, and the history of each broker group in which they were reached.
+/// The content of an event id.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Positions(BTreeMap<Queue, u64>, BTreeMap<GroupName, u32>);
+pub(crate) struct Positions {
+    /// The next offset of each queue.
+    offsets: BTreeMap<Queue, u64>,
+    /// The history of each broker group in which they were reached.
+    histories: BTreeMap<GroupName, u32>,
+    /// When their topic was created in each broker group, where that is known.
+    created_ms: BTreeMap<GroupName, u64>,
+}
 
 impl Positions {
     /// An empty id would reset the client's position.
@@ -104,12 +120,15 @@ impl Positions {
 
     pub fn encode(&self) -> String {
         let (mut id, mut previous) = (String::new(), None);
-        for ((group, queue), offset) in &self.0 {
-            let history = self.1.get(group).filter(|history| **history > 0);
+        for ((group, queue), offset) in &self.offsets {
+            let created = self.created_ms.get(group).map(|ms| format!("~{ms}")).unwrap_or_default();
+            let history = self.histories.get(group).filter(|history| **history > 0);
             let history = history.map(|history| format!("@{history}")).unwrap_or_default();
             let _ = match previous.replace(group) {
-                None => write!(id, "{group}{history}/{queue}:{offset}"),
-                Some(previous) if previous != group => write!(id, ";{group}{history}/{queue}:{offset}"),
+                None => write!(id, "{group}{created}{history}/{queue}:{offset}"),
+                Some(previous) if previous != group => {
+                    write!(id, ";{group}{created}{history}/{queue}:{offset}")
+                }
                 Some(_) => write!(id, ",{queue}:{offset}"),
             };
         }
@@ -117,18 +136,23 @@ impl Positions {
     }
 
     pub fn parse(id: &str) -> Option<Self> {
-        let (mut positions, mut histories) = (BTreeMap::new(), BTreeMap::new());
+        let mut positions = Self::default();
         for of_group in id.split(';').filter(|_| id != Self::NONE) {
             let (group, queues) = of_group.split_once('/')?;
             let (group, history) = group.split_once('@').unwrap_or((group, "0"));
+            let (group, created) =
+                group.split_once('~').map_or((group, None), |(group, ms)| (group, Some(ms)));
             let group = GroupName::parse(group).ok()?;
-            histories.insert(group.clone(), history.parse().ok()?);
+            if let Some(ms) = created {
+                positions.created_ms.insert(group.clone(), ms.parse().ok()?);
+            }
+            positions.histories.insert(group.clone(), history.parse().ok()?);
             for position in queues.split(',') {
                 let (queue, offset) = position.split_once(':')?;
-                positions.insert((group.clone(), queue.parse().ok()?), offset.parse().ok()?);
+                positions.offsets.insert((group.clone(), queue.parse().ok()?), offset.parse().ok()?);
             }
         }
-        (positions.len() <= QUEUES_MAX).then_some(Self(positions, histories))
+        (positions.offsets.len() <= QUEUES_MAX).then_some(positions)
     }
 }
 
@@ -178,18 +202,20 @@ pub(crate) async fn tail(call: Call, parameters: TailParameters) -> Result<Event
     if let Some(id) = header_text(&call.headers, "Last-Event-ID")?.filter(|id| !id.is_empty()) {
         let illegal = || format!("Last-Event-ID is \"{}\", which is not the id of an event", excerpt(id));
         tail.positions = Positions::parse(id).ok_or_else(|| Problem::of(Code::IllegalOffset, illegal()))?;
-        tail.positions.0.retain(|known, _| queues.iter().any(|(queue, _)| queue == known));
+        tail.positions.offsets.retain(|known, _| queues.iter().any(|(queue, _)| queue == known));
         tail.follow_histories(&call, &queues).await?;
+        tail.check_creation(edge, &ranges)?;
         queues.iter().try_for_each(|(queue, range)| tail.position(queue, range).map(drop))?;
     } else {
         tail.follow_histories(&call, &queues).await?;
+        tail.check_creation(edge, &ranges)?;
         for (queue, range) in queues {
             let offset = match from.as_deref().unwrap_or("end") {
                 "end" => range.end,
                 "beginning" => range.start,
                 time => offset_at(&call, &tail.topic, &queue, moment(time, edge.now())?).await?,
             };
-            tail.positions.0.insert(queue, offset);
+            tail.positions.offsets.insert(queue, offset);
         }
     }
     EventStream::spawn(call, |call, writer| tail.follow(call, writer))
@@ -211,17 +237,18 @@ async fn offset_at(
 }
 
 fn has_no_queue(ranges: &Ranges) -> bool {
-    ranges.values().all(|queues| queues.as_ref().is_ok_and(Vec::is_empty))
+    ranges.values().all(|part| part.as_ref().is_ok_and(|part| part.queues.is_empty()))
 }
 
 async fn poll(edge: &Edge, context: &CallContext, topic: &TopicName) -> Result<Ranges, Problem> {
     let request = &GroupRequest::ShowTopic(topic.clone());
     let of_group = |group: GroupName| async move {
         let queues = match edge.call(&group, context, request).await {
-            Ok(GroupResponse::ShowTopic(shown)) => {
-                Ok(shown.queues.iter().map(|of| of.min_offset..of.max_offset).collect())
-            }
-            Ok(GroupResponse::Refused(Refused { code: Code::TopicNotFound, .. })) => Ok(Vec::new()),
+            Ok(GroupResponse::ShowTopic(shown)) => Ok(Part {
+                queues: shown.queues.iter().map(|of| of.min_offset..of.max_offset).collect(),
+                created_ms: shown.topic.map(|topic| topic.created_ms),
+            }),
+            Ok(GroupResponse::Refused(Refused { code: Code::TopicNotFound, .. })) => Ok(Part::default()),
             Ok(GroupResponse::Refused(refused)) => Err(refused.into()),
             Ok(_) => Err(CallFailed::WrongAnswer { group: group.clone() }.into()),
             Err(failed) => Err(failed.into()),
@@ -269,7 +296,7 @@ impl Tail {
     fn queues(&self, ranges: &Ranges) -> Result<Vec<(Queue, Range<u64>)>, Problem> {
         let mut queues = Vec::new();
         for (group, of_group) in ranges.iter().filter(|(group, _)| self.reads_group(group)) {
-            let numbered = (0..).zip(of_group.iter().flatten());
+            let numbered = (0..).zip(of_group.iter().flat_map(|part| &part.queues));
             let wanted = numbered.filter(|(queue, _)| self.queue.is_none_or(|wanted| wanted == *queue));
             queues.extend(wanted.map(|(queue, range)| ((group.clone(), queue), range.clone())));
         }
@@ -293,7 +320,8 @@ impl Tail {
             }
             let context = CallContext::internal(POLL_TIMEOUT);
             if edge.all_know(&context, group, features::HISTORIES).await? {
-                let target = SeekTarget::HistoryEnd(self.positions.1.get(group).copied().unwrap_or(0));
+                let target =
+                    SeekTarget::HistoryEnd(self.positions.histories.get(group).copied().unwrap_or(0));
                 let own =
                     Vec::from_iter(queues.iter().map(|(queue, _)| queue).filter(|queue| queue.0 == *group));
                 let seeks = Vec::from_iter(own.iter().map(|queue| Seek {
@@ -304,11 +332,11 @@ impl Tail {
                 for (queue, found) in own.into_iter().zip(edge.seek(&context, group, seeks, false).await?) {
                     let found = found?;
                     if let (Some(position), Some(end)) =
-                        (self.positions.0.get_mut(queue), found.history_end())
+                        (self.positions.offsets.get_mut(queue), found.history_end())
                     {
                         *position = end.get().min(*position);
                     }
-                    self.positions.1.insert(group.clone(), found.bounds.history.unwrap_or(0));
+                    self.positions.histories.insert(group.clone(), found.bounds.history.unwrap_or(0));
                 }
             }
             self.compared.insert(group.clone(), term);
@@ -316,8 +344,28 @@ impl Tail {
         Ok(())
     }
 
+    /// Fails if the positions are those of an earlier topic with the name. Positions from an id without a time of
+    /// creation cannot be checked.
+    fn check_creation(&mut self, edge: &Edge, ranges: &Ranges) -> Result<(), Problem> {
+        let Positions { offsets, created_ms, .. } = &mut self.positions;
+        for (group, part) in ranges {
+            let Ok(Part { created_ms: Some(present), .. }) = part else { continue };
+            if offsets.keys().all(|(of, _)| of != group) {
+                // An older node would reject the id.
+                if edge.leaders().feature_level(group) >= features::HISTORIES {
+                    created_ms.insert(group.clone(), *present);
+                }
+            } else if created_ms.get(group).is_some_and(|known| known != present) {
+                let detail =
+                    format!("topic \"{}\" was created again; reconnect without Last-Event-ID", self.topic);
+                return Err(Problem::of(Code::IllegalOffset, detail));
+            }
+        }
+        Ok(())
+    }
+
     fn position(&self, queue: &Queue, range: &Range<u64>) -> Result<u64, Problem> {
-        let position = self.positions.0.get(queue).copied().unwrap_or(0);
+        let position = self.positions.offsets.get(queue).copied().unwrap_or(0);
         if position > range.end {
             let detail = format!(
                 "the position in queue {} of {} is {position}, but the queue ends at {}; the topic may have been created \
@@ -337,7 +385,7 @@ impl Tail {
         loop {
             let ranges;
             (polled_at, ranges) = next_poll(&call, &latest, &self.topic, polled_at).await?;
-            if has_no_queue(&ranges) && !self.positions.0.is_empty() {
+            if has_no_queue(&ranges) && !self.positions.offsets.is_empty() {
                 return Err(topic_not_found(self.topic.as_str()).into());
             }
             if let Some(problem) = self.failures(&ranges).find(|problem| !problem.is_retryable()) {
@@ -349,13 +397,14 @@ impl Tail {
                 Err(problem) if problem.is_retryable() => continue,
                 followed => followed?,
             }
+            self.check_creation(call.web.edge(), &ranges)?;
             loop {
                 call.context = call.client.renewed_context(&call.web).await?;
                 if !call.web.edge().guard().lets_everybody_in() {
                     call.authorize(Intent::BrowseTopic(self.topic.as_str()))?;
                 }
                 for (queue, range) in std::mem::take(&mut behind) {
-                    let before = self.positions.0.get(&queue).copied();
+                    let before = self.positions.offsets.get(&queue).copied();
                     if before == Some(range.end) {
                         continue;
                     }
@@ -395,7 +444,7 @@ impl Tail {
     ) -> Result<u64, Problem> {
         let position = self.position(queue, range)?;
         let from = position.max(range.start);
-        self.positions.0.insert(queue.clone(), from);
+        self.positions.offsets.insert(queue.clone(), from);
         if position < from {
             let gap = serde_json::json!({ "broker_group": queue.0, "queue": queue.1, "from_offset": position, "to_offset": from });
             events.push(Some("gap"), Some(&self.positions.encode()), &gap);
@@ -418,11 +467,11 @@ impl Tail {
         let (mut presenter, mut announced) = (Presenter::default(), from);
         for delivered in messages {
             announced = delivered.offset.map_or(next, |offset| offset.get() + 1);
-            self.positions.0.insert(queue.clone(), announced);
+            self.positions.offsets.insert(queue.clone(), announced);
             events.push(None, Some(&self.positions.encode()), &presenter.present(delivered, Some(&queue.0)));
         }
         if announced < next {
-            self.positions.0.insert(queue.clone(), next);
+            self.positions.offsets.insert(queue.clone(), next);
             events.push_id(&self.positions.encode());
         }
         Ok(next)

@@ -6,8 +6,8 @@ use ledgermq_edge::group_call::{
     Code, ConsumerGroupDescription, CreateTopic, DescribeTopic, FormerGeneration, GroupResponse, Placement,
     Refused, TopicDescription,
 };
-use ledgermq_proto::admin::ShowTopicResponse;
 use ledgermq_proto::admin::show_topic_response::{self as wire, Consumption, Queue};
+use ledgermq_proto::admin::{ShowTopicResponse, Topic};
 use ledgermq_state::{
     Answer, Backoff, Command, ConsumerGroupView, DeleteTopic, Generation, GroupAttributes, MessageType,
     Permission, PlacementView, TopicSettings, TopicView,
@@ -117,7 +117,8 @@ pub fn show_topic(hosted: &HostedGroup, name: &TopicName) -> Result<GroupRespons
         })
         .collect();
     Ok(GroupResponse::ShowTopic(ShowTopicResponse {
-        topic: None,
+        // Tells these offsets from those of an earlier topic with the name.
+        topic: Some(Topic { created_ms: topic.created_at.get(), ..Topic::default() }),
         queues,
         consumptions,
         generations: generations(hosted, &topic),
