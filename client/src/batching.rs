@@ -127,9 +127,9 @@ impl BatchingProducerBuilder {
 ///   the batch is split until only that message fails.
 /// - **Retries.** A batch is retried unchanged, so each message is stored once.
 /// - **Order.** Messages of one message group or lite topic, and other messages of a topic with the same keys, are
-///   stored in the order in which their calls were
-///   first polled. If a batch fails with a retryable error, the messages that are queued behind it fail without
-///   being sent. An invalid message does not stop its successors.
+///   stored in the order in which their calls were first polled. If a batch fails with a retryable error, the
+///   messages that are queued behind it in its message group or lite topic fail without being sent; those that only
+///   share its keys are still sent. An invalid message does not stop its successors.
 /// - **Deadline.** The client's total deadline starts when a batch is ready to be sent. While other batches are being
 ///   stored, time in the queue does not count, and a throttled batch waits for up to 10 minutes, so a quota acts as
 ///   backpressure.

@@ -46,7 +46,7 @@ pub struct ReceiveArgs {
     /// retained message), or a store time: 2026-12-18T10:00 in UTC, 2h for two hours ago.
     #[arg(long, default_value = "newest", value_parser = start, value_name = "START", requires = "broadcast")]
     from: Position,
-    /// Stop after this many messages.
+    /// Stop after this many messages. With --broadcast, the rest of the last batch is printed too.
     #[arg(long, default_value_t = 1)]
     count: usize,
     /// Stop when no message has arrived for this long.
