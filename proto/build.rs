@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 use protox::prost::Message as _;
+use tonic_prost_build::FileDescriptorSet;
 
 const DESCRIPTOR_SET_FILE: &str = "ledgermq_descriptors.bin";
 
@@ -26,7 +27,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&protos, [&root])?;
     fs::write(out_dir.join(DESCRIPTOR_SET_FILE), descriptors.encode_to_vec())?;
 
+    fs::write(out_dir.join("codec.rs"), codec(&descriptors))?;
+
     tonic_prost_build::configure()
+        .codec_path("crate::codec::Codec")
         .build_client(true)
         .build_server(true)
         // A `Bytes` field is a slice of the received frame; a `Vec<u8>` would copy every message body.
@@ -35,6 +39,42 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The generated part of `src/codec.rs`.
+fn codec(descriptors: &FileDescriptorSet) -> String {
+    let rust_type = |name: &str| format!("crate{}", name.replace('.', "::"));
+    let (mut messages, mut admin) = (BTreeSet::new(), String::new());
+    for file in &descriptors.file {
+        for service in &file.service {
+            let service_name = format!("{}.{}", file.package(), service.name());
+            for method in &service.method {
+                let (request, response) = (rust_type(method.input_type()), rust_type(method.output_type()));
+                if service_name == "ledgermq.admin.v1.Admin" {
+                    admin += &format!(
+                        "pub const fn {}() -> super::Method<{request}, {response}> {{
+                            super::Method {{ path: \"/{service_name}/{}\", messages: super::PhantomData }}
+                        }}\n",
+                        snake_case(method.name()),
+                        method.name(),
+                    );
+                }
+                messages.extend([request, response].map(|message| format!("wire!({message});\n")));
+            }
+        }
+    }
+    format!("{}pub mod admin {{\n{admin}}}\n", String::from_iter(messages))
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
 }
 
 /// Adds every `.proto` below `folder`. Folders are watched as well as files, so that a new file triggers a build.

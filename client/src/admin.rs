@@ -3,18 +3,15 @@
 /// Makes one call of the admin service for a typed method, and returns the general error.
 macro_rules! request {
     ($admin:expr, $name:literal, $method:ident, $request:ident) => {
-        crate::retry::call(&$admin.connections, $admin.budget($name), |live, time| {
-            let request = $admin.signed(Clone::clone(&$request), time);
-            async move {
-                let origin = live.origin();
-                let mut client = ledgermq_proto::admin::admin_client::AdminClient::with_origin(live, origin)
-                    .max_decoding_message_size(super::UNPAGED_BYTES_MAX);
-                Ok(crate::retry::Verdict::Done(client.$method(request).await?.into_inner()))
-            }
-        })
-        .await
-        .map(|(response, _)| response)
-        .map_err(|failure| failure.into_error($name))
+        $admin
+            .unary(
+                $admin.budget($name),
+                ledgermq_proto::codec::admin::$method(),
+                &$request,
+                super::UNPAGED_BYTES_MAX,
+            )
+            .await
+            .map_err(|failure| failure.into_error($name))
     };
 }
 
@@ -22,15 +19,22 @@ mod cluster;
 mod groups;
 mod topics;
 
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
+use http::uri::PathAndQuery;
 use ledgermq_common::limits::BACKUP_PIECE_BYTES_MAX;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_client::AdminClient;
+use ledgermq_proto::codec::{self, Codec, Method, Wire};
 use rand::Rng as _;
 use tokio::time::Instant;
+use tonic::client::Grpc;
 
 pub use self::cluster::{BrokerGroupInfo, ClusterInfo, NodeInfo};
 pub use self::groups::{ConsumerGroups, DeadLetter, GroupDetails, GroupInfo, GroupSettings};
@@ -43,6 +47,7 @@ use crate::retry::{Budget, CallFailure, Line, Verdict, call};
 /// A topic is created in every group, and each may be electing; so an attempt gets more time than
 /// a message would.
 const ATTEMPT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The largest list that is accepted from a server without pages.
 const UNPAGED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -78,6 +83,9 @@ impl fmt::Debug for Admin {
     }
 }
 
+type AnyResponse = Box<dyn Any + Send>;
+type Decode = fn(Bytes) -> Result<AnyResponse, tonic::Status>;
+
 /// Returns a field that every valid response has.
 fn required<T>(operation: &'static str, field: Option<T>) -> Result<T, Error> {
     field.ok_or_else(|| MalformedAnswer { operation, what: "the result is missing".to_owned() }.into())
@@ -97,15 +105,8 @@ macro_rules! operation {
     ) => {
         $(#[$doc])*
         $visibility async fn $function(&self, request: wire::$request) -> Result<wire::$response, AdminError> {
-            let outcome = call(&self.connections, self.budget($name), |live, time| {
-                let request = self.signed(request.clone(), time);
-                async move {
-                    let origin = live.origin();
-                    let answer = AdminClient::with_origin(live, origin).$method(request).await?;
-                    Ok(Verdict::Done(answer.into_inner()))
-                }
-            });
-            outcome.await.map(|(answer, _)| answer).map_err(|failure| failure.into_admin($name))
+            let outcome = self.unary(self.budget($name), codec::admin::$method(), &request, RESPONSE_BYTES_MAX);
+            outcome.await.map_err(|failure| failure.into_admin($name))
         }
     };
 }
@@ -236,25 +237,30 @@ impl Admin {
         self.topic_page(request).await.map_err(|failure| failure.into_admin("list topics"))
     }
 
-    async fn topic_page(&self, request: wire::ListTopicPageRequest) -> Result<wire::TopicPage, CallFailure> {
-        let outcome = call(&self.connections, self.budget("list topics"), |live, time| {
-            let (after, paged) = (request.after.clone(), self.signed(request.clone(), time));
-            let whole = self.signed(wire::ListTopicsRequest {}, time);
-            async move {
-                let origin = live.origin();
-                let mut admin =
-                    AdminClient::with_origin(live, origin).max_decoding_message_size(UNPAGED_BYTES_MAX);
-                Ok(Verdict::Done(match admin.list_topic_page(paged).await {
-                    Err(status) if status.code() == tonic::Code::Unimplemented => {
-                        let mut topics = admin.list_topics(whole).await?.into_inner().topics;
-                        topics.retain(|topic| topic.name > after);
-                        wire::TopicPage { topics, next: String::new() }
-                    }
-                    page => page?.into_inner(),
-                }))
-            }
-        });
-        outcome.await.map(|(page, _)| page)
+    fn topic_page(
+        &self,
+        request: wire::ListTopicPageRequest,
+    ) -> BoxFuture<'_, Result<wire::TopicPage, CallFailure>> {
+        Box::pin(async move {
+            let outcome = call(&self.connections, self.budget("list topics"), |live, time| {
+                let (after, paged) = (request.after.clone(), self.signed(request.clone(), time));
+                let whole = self.signed(wire::ListTopicsRequest {}, time);
+                async move {
+                    let origin = live.origin();
+                    let mut admin =
+                        AdminClient::with_origin(live, origin).max_decoding_message_size(UNPAGED_BYTES_MAX);
+                    Ok(Verdict::Done(match admin.list_topic_page(paged).await {
+                        Err(status) if status.code() == tonic::Code::Unimplemented => {
+                            let mut topics = admin.list_topics(whole).await?.into_inner().topics;
+                            topics.retain(|topic| topic.name > after);
+                            wire::TopicPage { topics, next: String::new() }
+                        }
+                        page => page?.into_inner(),
+                    }))
+                }
+            });
+            outcome.await.map(|(page, _)| page)
+        })
     }
 
     /// Moves a consumer group in a topic. Retries are deduplicated, so a delayed attempt does not move it
@@ -575,15 +581,41 @@ impl Admin {
     ) -> Result<wire::NodeStatusResponse, AdminError> {
         let budget =
             Budget { deadline: Instant::now() + within, attempt: within, ..self.budget("node status") };
-        let outcome = call(&self.connections, budget, |live, time| {
-            let request = self.signed(request, time);
-            async move {
-                let origin = live.origin();
-                let answer = AdminClient::with_origin(live, origin).node_status(request).await?;
-                Ok(Verdict::Done(answer.into_inner()))
-            }
+        let outcome = self.unary(budget, codec::admin::node_status(), &request, RESPONSE_BYTES_MAX);
+        outcome.await.map_err(|failure| failure.into_admin("node status"))
+    }
+
+    async fn unary<Q: Wire, R: Wire>(
+        &self,
+        budget: Budget,
+        method: Method<Q, R>,
+        request: &Q,
+        bytes_max: usize,
+    ) -> Result<R, CallFailure> {
+        let decode: Decode = |encoded| Ok(Box::new(codec::decode::<R>(encoded)?));
+        let response = self.call_encoded(budget, method.path, request.to_wire(), bytes_max, decode).await?;
+        Ok(*response.downcast().expect("`decode` returns this type"))
+    }
+
+    /// The retry loop, compiled once for all calls. A malformed response fails its attempt, so the loop decodes it.
+    fn call_encoded(
+        &self,
+        budget: Budget,
+        path: &'static str,
+        request: Bytes,
+        bytes_max: usize,
+        decode: Decode,
+    ) -> BoxFuture<'_, Result<AnyResponse, CallFailure>> {
+        let outcome = call(&self.connections, budget, move |live, time| -> BoxFuture<'static, _> {
+            let (origin, request) = (live.origin(), self.signed(request.clone(), time));
+            Box::pin(async move {
+                let mut client = Grpc::with_origin(live, origin).max_decoding_message_size(bytes_max);
+                let response =
+                    client.unary(request, PathAndQuery::from_static(path), Codec::default()).await?;
+                decode(response.into_inner()).map(Verdict::Done)
+            })
         });
-        outcome.await.map(|(answer, _)| answer).map_err(|failure| failure.into_admin("node status"))
+        Box::pin(outcome.map_ok(|(response, _)| response))
     }
 
     fn signed<T>(&self, message: T, time: Duration) -> tonic::Request<T> {

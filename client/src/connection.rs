@@ -12,6 +12,7 @@
 //! | process stopped | requests time out one by one; the first to do so turns all others away |
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -188,8 +189,17 @@ impl Connections {
         if let Some(live) = lane.open() {
             return Ok(live);
         }
-        // Boxed, or every request would carry the room for a TLS handshake.
-        Box::pin(self.open(&point, lane)).await
+        self.open_boxed(&point, lane).await
+    }
+
+    /// Boxed, so that a request does not carry the state of a TLS handshake, and callers do not compile HTTP/2 again.
+    fn open_boxed<'a>(
+        &'a self,
+        point: &'a Point,
+        lane: &'a Lane,
+    ) -> Pin<Box<dyn Future<Output = Result<LiveConnection, UnreachableAccessPoint>> + Send + Sync + 'a>>
+    {
+        Box::pin(self.open(point, lane))
     }
 
     async fn open(&self, point: &Point, lane: &Lane) -> Result<LiveConnection, UnreachableAccessPoint> {

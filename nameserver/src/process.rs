@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::BoxFuture;
 use futures_util::future::join;
 use ledgermq_common::clock::SystemClock;
 use ledgermq_edge::Edge;
@@ -90,90 +91,97 @@ pub struct Nameserver {
 }
 
 impl Nameserver {
-    pub async fn start(config: NameserverConfig) -> Result<Self, StartError> {
-        let checked = config.validate()?;
-        let peer_tls = PeerTls::load(&config.peer_tls)?;
-        let certificate_dir = match config.tls.mode {
-            TlsModeSetting::Disabled => None,
-            _ if !config.tls.cert.is_empty() || !config.tls.directory.as_os_str().is_empty() => None,
-            _ => {
-                Some(TempDir::with_prefix("ledgermq-nameserver-").map_err(StartError::CertificateDirectory)?)
-            }
-        };
-        let open_files = raise_open_file_limit().unwrap_or_else(|error| {
-            warn!(%error, "failed to raise the open file limit");
-            1024
-        });
-        let limits = ListenerLimits::default().within_open_files(open_files, 1);
-        let listener =
-            ClientListener::bind(checked.client, tls_mode(&config, certificate_dir.as_ref()), limits)
-                .map_err(|source| StartError::ClientPort { address: checked.client, source })?
-                .with_nodes(Arc::clone(&peer_tls));
-        let (client_addr, certificate) = (listener.local_addr(), listener.certificate());
-        let http_port = |source| StartError::HttpPort { address: checked.http, source };
-        let http_listener = TcpListener::bind(checked.http).await.map_err(http_port)?;
-        let http_addr = http_listener.local_addr().map_err(http_port)?;
+    pub fn start(config: NameserverConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let checked = config.validate()?;
+            let peer_tls = PeerTls::load(&config.peer_tls)?;
+            let certificate_dir = match config.tls.mode {
+                TlsModeSetting::Disabled => None,
+                _ if !config.tls.cert.is_empty() || !config.tls.directory.as_os_str().is_empty() => None,
+                _ => Some(
+                    TempDir::with_prefix("ledgermq-nameserver-").map_err(StartError::CertificateDirectory)?,
+                ),
+            };
+            let open_files = raise_open_file_limit().unwrap_or_else(|error| {
+                warn!(%error, "failed to raise the open file limit");
+                1024
+            });
+            let limits = ListenerLimits::default().within_open_files(open_files, 1);
+            let listener =
+                ClientListener::bind(checked.client, tls_mode(&config, certificate_dir.as_ref()), limits)
+                    .map_err(|source| StartError::ClientPort { address: checked.client, source })?
+                    .with_nodes(Arc::clone(&peer_tls));
+            let (client_addr, certificate) = (listener.local_addr(), listener.certificate());
+            let http_port = |source| StartError::HttpPort { address: checked.http, source };
+            let http_listener = TcpListener::bind(checked.http).await.map_err(http_port)?;
+            let http_addr = http_listener.local_addr().map_err(http_port)?;
 
-        let registry = Arc::new(Registry::new(Duration::from_millis(config.registry.expiry_ms)));
-        let advertised = checked
-            .advertised
-            .unwrap_or_else(|| AdvertisedAddress::new(client_addr.ip().to_string(), client_addr.port()));
-        let guard = Arc::new(guard(&config)?);
-        let edge = Edge::guarded(
-            Arc::new(NoLocalGroups),
-            registry.clone(),
-            peer_tls.clone(),
-            Arc::new(SystemClock),
-            Arc::clone(&guard),
-        );
-        let follower = edge.clone();
-        let follow_users = async move {
-            if follower.guard().is_on() {
-                follower.follow_users().await;
-            }
-        };
-        let front =
-            Front::new(FrontConfig { route_endpoints: checked.route_endpoints, advertised }, edge.clone());
-        let register = RegistryService::new(
-            registry.clone(),
-            edge.leaders().clone(),
-            peer_tls.clone(),
-            Arc::clone(&guard),
-            config.registry.require_authentication,
-        );
-        let register = RegistryServer::new(register).max_decoding_message_size(REGISTER_BYTES_MAX);
-        let leaving = CancellationToken::new();
-        // A frame of the remoting protocol begins with a length below 16 MiB; no other protocol here does.
-        let (incoming, frames) = listener.into_incoming(leaving.clone().cancelled_owned()).split(0);
-        let remoting = ledgermq_remoting_front::Front::new(edge.clone(), None);
-        let leaves = leaving.clone();
-        let remoting = tokio::spawn(async move { remoting.serve(Port::NameServer, frames, leaves).await });
-        let admin = crate::admin::service(registry.clone(), peer_tls.clone(), edge.clone());
-        let scaler =
-            ledgermq_keda::service(ledgermq_admin::AdminService::without_node(edge.clone()), leaving.clone());
-        let routes = tonic::service::Routes::new(register).add_service(admin).add_service(scaler);
-        let clients = tokio::spawn(front.serve(incoming, routes));
-        let shown =
-            http::Shown { registry: registry.clone(), peer_tls: peer_tls.clone(), guard, certificate };
-        let http = http::serve(http_listener, shown, leaving.clone().cancelled_owned());
-        let sweeper = registry.clone();
-        let sweep = async move { sweeper.sweep().await };
-        info!(client = %client_addr, http = %http_addr, "nameserver started");
-        Ok(Self {
-            client_addr,
-            http_addr,
-            registry,
-            edge,
-            leaving,
-            clients,
-            remoting,
-            _tasks: [
-                AbortOnDropHandle::new(tokio::spawn(http)),
-                AbortOnDropHandle::new(tokio::spawn(sweep)),
-                AbortOnDropHandle::new(tokio::spawn(peer_tls.watch(CHECK_INTERVAL))),
-                AbortOnDropHandle::new(tokio::spawn(follow_users)),
-            ],
-            _certificate_dir: certificate_dir,
+            let registry = Arc::new(Registry::new(Duration::from_millis(config.registry.expiry_ms)));
+            let advertised = checked
+                .advertised
+                .unwrap_or_else(|| AdvertisedAddress::new(client_addr.ip().to_string(), client_addr.port()));
+            let guard = Arc::new(guard(&config)?);
+            let edge = Edge::guarded(
+                Arc::new(NoLocalGroups),
+                registry.clone(),
+                peer_tls.clone(),
+                Arc::new(SystemClock),
+                Arc::clone(&guard),
+            );
+            let follower = edge.clone();
+            let follow_users = async move {
+                if follower.guard().is_on() {
+                    follower.follow_users().await;
+                }
+            };
+            let front = Front::new(
+                FrontConfig { route_endpoints: checked.route_endpoints, advertised },
+                edge.clone(),
+            );
+            let register = RegistryService::new(
+                registry.clone(),
+                edge.leaders().clone(),
+                peer_tls.clone(),
+                Arc::clone(&guard),
+                config.registry.require_authentication,
+            );
+            let register = RegistryServer::new(register).max_decoding_message_size(REGISTER_BYTES_MAX);
+            let leaving = CancellationToken::new();
+            // A frame of the remoting protocol begins with a length below 16 MiB; no other protocol here does.
+            let (incoming, frames) = listener.into_incoming(leaving.clone().cancelled_owned()).split(0);
+            let remoting = ledgermq_remoting_front::Front::new(edge.clone(), None);
+            let leaves = leaving.clone();
+            let remoting =
+                tokio::spawn(async move { remoting.serve(Port::NameServer, frames, leaves).await });
+            let admin = crate::admin::service(registry.clone(), peer_tls.clone(), edge.clone());
+            let scaler = ledgermq_keda::service(
+                ledgermq_admin::AdminService::without_node(edge.clone()),
+                leaving.clone(),
+            );
+            let routes = tonic::service::Routes::new(register).add_service(admin).add_service(scaler);
+            let clients = tokio::spawn(front.serve(incoming, routes));
+            let shown =
+                http::Shown { registry: registry.clone(), peer_tls: peer_tls.clone(), guard, certificate };
+            let http = http::serve(http_listener, shown, leaving.clone().cancelled_owned());
+            let sweeper = registry.clone();
+            let sweep = async move { sweeper.sweep().await };
+            info!(client = %client_addr, http = %http_addr, "nameserver started");
+            Ok(Self {
+                client_addr,
+                http_addr,
+                registry,
+                edge,
+                leaving,
+                clients,
+                remoting,
+                _tasks: [
+                    AbortOnDropHandle::new(tokio::spawn(http)),
+                    AbortOnDropHandle::new(tokio::spawn(sweep)),
+                    AbortOnDropHandle::new(tokio::spawn(peer_tls.watch(CHECK_INTERVAL))),
+                    AbortOnDropHandle::new(tokio::spawn(follow_users)),
+                ],
+                _certificate_dir: certificate_dir,
+            })
         })
     }
 

@@ -26,6 +26,8 @@
     reason = "generated from names and comments"
 )]
 
+#[doc(hidden)]
+pub mod codec;
 pub mod fields;
 pub mod framing;
 mod identity;

@@ -38,6 +38,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use ledgermq_common::{GroupId, LogIndex, NodeId, PhysicalOffset, Term};
 use ledgermq_proto::raft::GroupIdentity;
 use openraft::LinearizerOption;
@@ -125,13 +126,15 @@ impl Group {
     }
 
     /// As [`Self::open`], with other options than the default.
-    pub async fn open_with(
+    pub fn open_with(
         config: GroupConfig,
         machine: Arc<dyn StateMachine>,
         environment: Environment,
         options: StartOptions,
-    ) -> Result<Group, OpenGroupError> {
-        Ok(Self { inner: Arc::new(opening::open(config, machine, environment, options).await?) })
+    ) -> BoxFuture<'static, Result<Group, OpenGroupError>> {
+        Box::pin(async move {
+            Ok(Self { inner: Arc::new(opening::open(config, machine, environment, options).await?) })
+        })
     }
 
     /// Whether a newer release wrote in the directory of a log, as far as its superblock, snapshots and

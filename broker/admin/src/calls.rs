@@ -1,16 +1,24 @@
-//! The calls of `ledgermq.admin.v1.Admin`, as methods of [`AdminService`].
+//! The calls of `ledgermq.admin.v1.Admin`, as methods of [`AdminService`] and as a table over encoded messages.
+//!
+//! Their futures are boxed, so that a call is compiled here and not in every crate that awaits it.
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use ledgermq_edge::context::CallContext;
 use ledgermq_proto::admin as wire;
+use ledgermq_proto::codec::{self, Wire};
+use prost::DecodeError;
 
 use crate::node::{self, BackupStream, DrainAction};
 use crate::{
-    AdminService, Error, Result, audit, consumer_groups, devices, lite_topics, messages, monitoring,
-    partition_groups, quotas, retention, spread, topic_config, topics, transactions, users,
+    AdminRequest, AdminService, Error, Result, audit, consumer_groups, devices, lite_topics, messages,
+    monitoring, partition_groups, quotas, retention, spread, topic_config, topics, transactions, users,
 };
 
 /// Invokes `$consumer!` with one row for each unary call that clients make:
-/// `method(Request) -> Response { ... }`. The service, its bindings and the name server's relay are generated
+/// `method(Request) -> Response { ... }`. The methods of the service and [`CALLS`] are generated
 /// from this table. The braces are private to this crate: whether the call is audited, and its implementation.
 #[macro_export]
 macro_rules! admin_calls {
@@ -120,16 +128,35 @@ macro_rules! on_node {
 macro_rules! methods {
     ($($method:ident($request:ident) -> $response:ident { $kind:ident $execute:expr })*) => {
         impl AdminService {$(
-            pub async fn $method(
-                &self,
-                context: &CallContext,
+            pub fn $method<'a>(
+                &'a self,
+                context: &'a CallContext,
                 mut request: wire::$request,
-            ) -> Result<wire::$response> {
-                self.authorize(context, &mut request)?;
-                let cluster = &self.cluster(context);
-                methods!(@$kind $method, cluster, request, $execute)
+            ) -> BoxFuture<'a, Result<wire::$response>> {
+                Box::pin(async move {
+                    self.authorize(context, &mut request)?;
+                    let cluster = &self.cluster(context);
+                    methods!(@$kind $method, cluster, request, $execute)
+                })
             }
         )*}
+
+        pub static CALLS: &[Call] = &[
+            methods!(@row audited read_backup, pieces),
+            methods!(@row plain node_status, single),
+            methods!(@row plain exchange_rosters, single),
+            $(methods!(@row $kind $method, single)),*
+        ];
+    };
+    (@row $kind:ident $method:ident, $encode:ident) => {
+        Call {
+            name: stringify!($method),
+            path: codec::admin::$method().path,
+            is_audited: matches!(stringify!($kind).as_bytes(), b"audited"),
+            decode: |encoded| decode(encoded, |admin, context, request| {
+                Box::pin(async move { admin.$method(context, request).await.map($encode) })
+            }),
+        }
     };
     (@plain $method:ident, $cluster:ident, $request:ident, $execute:expr) => {
         $execute($cluster, $request).await
@@ -176,4 +203,61 @@ impl AdminService {
         }
         Ok(self.cluster(context).node()?.exchange_rosters(request))
     }
+}
+
+/// A call with its messages in protobuf encoding, so that a binding has one handler for all calls.
+pub struct Call {
+    /// The name of its method.
+    pub name: &'static str,
+    /// Its gRPC path.
+    pub path: &'static str,
+    pub is_audited: bool,
+    pub decode: fn(Bytes) -> Decoded,
+}
+
+type Decoded = Result<Box<dyn AnyRequest>, DecodeError>;
+/// The encoded responses of a call. Every call except `read_backup` has exactly one.
+pub type Responses = BoxStream<'static, Result<Bytes>>;
+type Executing<'a> = BoxFuture<'a, Result<Responses>>;
+type Execute<T> = for<'a> fn(&'a AdminService, &'a CallContext, T) -> Executing<'a>;
+
+/// The decoded request of a [`Call`].
+pub trait AnyRequest: Send + Sync {
+    /// See [`AdminRequest::is_between_nodes`].
+    fn is_between_nodes(&self) -> bool;
+    /// Authorizes the request, and encodes it for another node, without the fields that the caller may not set.
+    fn for_relay(&mut self, admin: &AdminService, context: &CallContext) -> Result<Bytes>;
+    fn execute<'a>(self: Box<Self>, admin: &'a AdminService, context: &'a CallContext) -> Executing<'a>;
+}
+
+struct Typed<T> {
+    request: T,
+    execute: Execute<T>,
+}
+
+impl<T: AdminRequest + Wire> AnyRequest for Typed<T> {
+    fn is_between_nodes(&self) -> bool {
+        self.request.is_between_nodes()
+    }
+
+    fn for_relay(&mut self, admin: &AdminService, context: &CallContext) -> Result<Bytes> {
+        admin.authorize(context, &mut self.request)?;
+        Ok(self.request.to_wire())
+    }
+
+    fn execute<'a>(self: Box<Self>, admin: &'a AdminService, context: &'a CallContext) -> Executing<'a> {
+        (self.execute)(admin, context, self.request)
+    }
+}
+
+fn decode<T: AdminRequest + Wire>(encoded: Bytes, execute: Execute<T>) -> Decoded {
+    Ok(Box::new(Typed { request: T::from_wire(encoded)?, execute }))
+}
+
+fn single(response: impl Wire) -> Responses {
+    stream::iter([Ok(response.to_wire())]).boxed()
+}
+
+fn pieces(backup: BackupStream) -> Responses {
+    backup.map_ok(|piece| piece.to_wire()).boxed()
 }

@@ -17,7 +17,7 @@
 
 mod audit;
 mod audit_parameters;
-mod calls;
+pub mod calls;
 mod cluster;
 pub mod codes;
 mod consumer_groups;

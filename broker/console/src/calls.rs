@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use ledgermq_admin::{ErrorKind, Result};
 use ledgermq_edge::context::CallContext;
 use ledgermq_edge::users::Intent;
@@ -113,8 +112,8 @@ macro_rules! methods {
     ($($method:ident($request:ident) -> $response:ident { $($private:tt)* })*) => {
         #[allow(dead_code, reason = "generated for every call of the admin service")]
         impl Admin {$(
-            pub fn $method(&self, request: wire::$request) -> BoxFuture<'_, Result<wire::$response>> {
-                async move { self.web.admin().$method(&self.context()?, request).await }.boxed()
+            pub async fn $method(&self, request: wire::$request) -> Result<wire::$response> {
+                self.web.admin().$method(&self.context()?, request).await
             }
         )*}
     };

@@ -152,7 +152,9 @@ impl Cli {
             Command::Config(command) => config::run(&command),
             Command::Dev(arguments) => block_on(dev::run(arguments)),
             Command::Demo(arguments) => block_on(demo::run(arguments)),
-            Command::Chaos(command) => block_on_beside_one_thread(chaos::run(command, asked_to_stop())),
+            Command::Chaos(command) => {
+                block_on_beside_one_thread(chaos::run(command, Box::pin(asked_to_stop())))
+            }
             Command::Faultfs(arguments) => faultfs::run(&arguments),
             Command::Admin(arguments) => block_on(admin::run(arguments)),
             Command::ImportConfig(arguments) => block_on(import_config::run(arguments)),

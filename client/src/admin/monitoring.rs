@@ -1,11 +1,10 @@
 //! The read-only calls for dashboards and autoscalers. A response names the broker groups whose data it lacks.
 
 use ledgermq_proto::admin as wire;
-use ledgermq_proto::admin::admin_client::AdminClient;
+use ledgermq_proto::codec;
 
-use super::Admin;
+use super::{Admin, RESPONSE_BYTES_MAX};
 use crate::error::AdminError;
-use crate::retry::{Verdict, call};
 
 impl Admin {
     operation!(

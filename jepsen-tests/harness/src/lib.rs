@@ -52,6 +52,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets};
+use futures_util::future::LocalBoxFuture;
 use ledgermq_checkers::Outcome;
 use ledgermq_common::output;
 
@@ -145,63 +146,65 @@ impl ClusterKind {
 }
 
 /// `stop` resolves when the user wants a run to end.
-pub async fn run(
+pub fn run(
     command: ChaosCommand,
-    stop: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<ExitCode> {
-    match command {
-        ChaosCommand::List => {
-            let mut table = Table::new();
-            table.load_preset(presets::NOTHING);
-            table.set_header(["scenario", "clusters", "brokers", "description"]);
-            for scenario in scenario::SCENARIOS {
-                let clusters: Vec<_> = scenario.clusters().iter().map(|cluster| cluster.name()).collect();
-                let brokers = match scenario.brokers_min() {
-                    0 | 1 => String::new(),
-                    least => format!("{least}+"),
-                };
-                table.add_row([scenario.name, &clusters.join(" "), &brokers, scenario.about]);
+    stop: LocalBoxFuture<'static, anyhow::Result<()>>,
+) -> LocalBoxFuture<'static, anyhow::Result<ExitCode>> {
+    Box::pin(async move {
+        match command {
+            ChaosCommand::List => {
+                let mut table = Table::new();
+                table.load_preset(presets::NOTHING);
+                table.set_header(["scenario", "clusters", "brokers", "description"]);
+                for scenario in scenario::SCENARIOS {
+                    let clusters: Vec<_> = scenario.clusters().iter().map(|cluster| cluster.name()).collect();
+                    let brokers = match scenario.brokers_min() {
+                        0 | 1 => String::new(),
+                        least => format!("{least}+"),
+                    };
+                    table.add_row([scenario.name, &clusters.join(" "), &brokers, scenario.about]);
+                }
+                output::line(table)?;
+                Ok(ExitCode::SUCCESS)
             }
-            output::line(table)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        ChaosCommand::Client(arguments) => client_processes::run(arguments).await,
-        ChaosCommand::HttpClient(arguments) => http_client::run(arguments).await,
-        ChaosCommand::MqttClient(arguments) => mqtt_client::run(arguments).await,
-        ChaosCommand::Run(arguments) => run::run(arguments, stop).await,
-        ChaosCommand::Suite(arguments) => suite::run(arguments).await,
-        ChaosCommand::Operate(arguments) => operate::run(arguments, stop).await,
-        ChaosCommand::Mixed(arguments) => mixed::run(arguments, stop).await,
-        ChaosCommand::Check(arguments) => {
-            let report = report_of(&arguments.history, arguments.order)?.1;
-            if arguments.json {
-                output::line(serde_json::to_string_pretty(&report)?)?;
-            } else {
-                output::line(report.as_text())?;
+            ChaosCommand::Client(arguments) => client_processes::run(arguments).await,
+            ChaosCommand::HttpClient(arguments) => http_client::run(arguments).await,
+            ChaosCommand::MqttClient(arguments) => mqtt_client::run(arguments).await,
+            ChaosCommand::Run(arguments) => run::run(arguments, stop).await,
+            ChaosCommand::Suite(arguments) => suite::run(arguments).await,
+            ChaosCommand::Operate(arguments) => operate::run(arguments, stop).await,
+            ChaosCommand::Mixed(arguments) => mixed::run(arguments, stop).await,
+            ChaosCommand::Check(arguments) => {
+                let report = report_of(&arguments.history, arguments.order)?.1;
+                if arguments.json {
+                    output::line(serde_json::to_string_pretty(&report)?)?;
+                } else {
+                    output::line(report.as_text())?;
+                }
+                Ok(exit_code(report.outcome))
             }
-            Ok(exit_code(report.outcome))
-        }
-        ChaosCommand::Report(arguments) => {
-            let beside = arguments.history.parent().map(PathBuf::from).unwrap_or_default();
-            let out = arguments.out.unwrap_or(beside);
-            let (evidence, report) = report_of(&arguments.history, Ordering::Any)?;
-            for path in report::write(&out, &evidence, &report)? {
-                output::line(path.display())?;
+            ChaosCommand::Report(arguments) => {
+                let beside = arguments.history.parent().map(PathBuf::from).unwrap_or_default();
+                let out = arguments.out.unwrap_or(beside);
+                let (evidence, report) = report_of(&arguments.history, Ordering::Any)?;
+                for path in report::write(&out, &evidence, &report)? {
+                    output::line(path.display())?;
+                }
+                Ok(exit_code(report.outcome))
             }
-            Ok(exit_code(report.outcome))
-        }
-        ChaosCommand::Replicas(arguments) => {
-            let mut found = replicas::Found::default();
-            found.logs(&arguments.data_dirs);
-            let verdict = found.verdict();
-            if arguments.json {
-                output::line(serde_json::to_string_pretty(&verdict)?)?;
-            } else {
-                output::line(report::verdicts_as_text(std::slice::from_ref(&verdict)))?;
+            ChaosCommand::Replicas(arguments) => {
+                let mut found = replicas::Found::default();
+                found.logs(&arguments.data_dirs);
+                let verdict = found.verdict();
+                if arguments.json {
+                    output::line(serde_json::to_string_pretty(&verdict)?)?;
+                } else {
+                    output::line(report::verdicts_as_text(std::slice::from_ref(&verdict)))?;
+                }
+                Ok(exit_code(verdict.outcome))
             }
-            Ok(exit_code(verdict.outcome))
         }
-    }
+    })
 }
 
 fn report_of(history: &Path, order: Ordering) -> anyhow::Result<(Evidence, Report)> {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use ledgermq_listener::{
     BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit,
 };
@@ -141,59 +142,66 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub async fn start(config: GatewayConfig) -> Result<Self, StartError> {
-        let checked = config.check()?;
-        let nodes = PeerTls::load(&config.peer_tls)?;
-        nodes.reset_on_close();
-        let (tls, certificate_dir) = tls_mode(&config)?;
-        let open_files = raise_open_file_limit().unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to raise the open file limit");
-            1024
-        });
-        // A client takes two descriptors: one for its own connection, and one for that to its broker.
-        let ports: usize = checked.services.iter().map(|service| service.listen.len()).sum();
-        let limits = ListenerLimits::default().within_open_files(open_files, 2 * ports);
-        let http = TcpListener::bind(checked.http).await.map_err(|error| StartError::Port {
-            key: "listen.http",
-            address: checked.http,
-            reason: error.to_string(),
-        })?;
-        let services = checked.services.into_iter().enumerate();
-        let is_alone = checked.virtual_address.is_none();
-        let shared = Arc::new(Shared {
-            services: services.map(|(number, service)| Arc::new(Brokers::new(service, number))).collect(),
-            nodes,
-            tls,
-            limits,
-            connections: Mutex::default(),
-            is_open: AtomicBool::new(is_alone),
-            is_address_served: AtomicBool::new(is_alone),
-            moves: AtomicU64::new(0),
-            abandoned: AtomicU64::new(0),
-        });
+    pub fn start(config: GatewayConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let checked = config.check()?;
+            let nodes = PeerTls::load(&config.peer_tls)?;
+            nodes.reset_on_close();
+            let (tls, certificate_dir) = tls_mode(&config)?;
+            let open_files = raise_open_file_limit().unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to raise the open file limit");
+                1024
+            });
+            // A client takes two descriptors: one for its own connection, and one for that to its broker.
+            let ports: usize = checked.services.iter().map(|service| service.listen.len()).sum();
+            let limits = ListenerLimits::default().within_open_files(open_files, 2 * ports);
+            let http = TcpListener::bind(checked.http).await.map_err(|error| StartError::Port {
+                key: "listen.http",
+                address: checked.http,
+                reason: error.to_string(),
+            })?;
+            let services = checked.services.into_iter().enumerate();
+            let is_alone = checked.virtual_address.is_none();
+            let shared = Arc::new(Shared {
+                services: services.map(|(number, service)| Arc::new(Brokers::new(service, number))).collect(),
+                nodes,
+                tls,
+                limits,
+                connections: Mutex::default(),
+                is_open: AtomicBool::new(is_alone),
+                is_address_served: AtomicBool::new(is_alone),
+                moves: AtomicU64::new(0),
+                abandoned: AtomicU64::new(0),
+            });
 
-        let (mut tasks, stopping) = (JoinSet::new(), CancellationToken::new());
-        let ports = if let Some(address) = checked.virtual_address {
-            let member =
-                floating::Member::start(&shared, &config.virtual_address, address, checked.peer, &mut tasks)?;
-            tokio::spawn(member.run(stopping.clone()))
-        } else {
-            let (ports, stopping) = (shared.open_ports()?, stopping.clone());
-            tokio::spawn(async move {
-                stopping.cancelled().await;
-                ports.close().await;
-            })
-        };
-        let silence_max = Duration::from_millis(config.broker_timeout_ms);
-        for brokers in &shared.services {
-            for broker in 0..brokers.service.brokers.len() {
-                tasks.spawn(Arc::clone(brokers).watch(broker, Arc::clone(&shared.nodes), silence_max));
+            let (mut tasks, stopping) = (JoinSet::new(), CancellationToken::new());
+            let ports = if let Some(address) = checked.virtual_address {
+                let member = floating::Member::start(
+                    &shared,
+                    &config.virtual_address,
+                    address,
+                    checked.peer,
+                    &mut tasks,
+                )?;
+                tokio::spawn(member.run(stopping.clone()))
+            } else {
+                let (ports, stopping) = (shared.open_ports()?, stopping.clone());
+                tokio::spawn(async move {
+                    stopping.cancelled().await;
+                    ports.close().await;
+                })
+            };
+            let silence_max = Duration::from_millis(config.broker_timeout_ms);
+            for brokers in &shared.services {
+                for broker in 0..brokers.service.brokers.len() {
+                    tasks.spawn(Arc::clone(brokers).watch(broker, Arc::clone(&shared.nodes), silence_max));
+                }
             }
-        }
-        tasks.spawn(Arc::clone(&shared.nodes).watch(CHECK_INTERVAL));
-        tasks.spawn(http::serve(http, shared));
-        tracing::info!(remoting = config.listen.remoting, http = %checked.http, "gateway started");
-        Ok(Self { stopping, ports, _tasks: tasks, _certificate_dir: certificate_dir })
+            tasks.spawn(Arc::clone(&shared.nodes).watch(CHECK_INTERVAL));
+            tasks.spawn(http::serve(http, shared));
+            tracing::info!(remoting = config.listen.remoting, http = %checked.http, "gateway started");
+            Ok(Self { stopping, ports, _tasks: tasks, _certificate_dir: certificate_dir })
+        })
     }
 
     /// Waits for the responses in flight, resets the client connections and releases the virtual address.

@@ -1,17 +1,26 @@
 //! Binds the [`AdminService`] to `ledgermq.admin.v1.Admin`: on the client port of a broker for operators, and on its
 //! peer port for other brokers and for name servers, which relay the calls of their clients.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use ledgermq_admin::{AdminRequest, AdminService, Error, ErrorKind};
+use ledgermq_admin::calls::{AnyRequest, CALLS, Call};
+use ledgermq_admin::{AdminService, Error, ErrorKind};
 use ledgermq_common::FeatureLevel;
 use ledgermq_edge::Edge;
 use ledgermq_edge::context::CallContext;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::admin as wire;
-use ledgermq_proto::admin::admin_server::{Admin, AdminServer};
+use ledgermq_proto::admin::admin_server::SERVICE_NAME;
+use ledgermq_proto::codec::{self, Codec, Wire as _};
+use tonic::body::Body;
+use tonic::server::{Grpc, NamedService};
 use tonic::{Code, Request, Response, Status};
 
 use crate::access;
@@ -31,22 +40,74 @@ pub enum Callers {
     Nodes,
 }
 
-pub struct Binding {
+pub type AdminCall = Request<Box<dyn AnyRequest>>;
+/// Encoded responses. On the wire, the response of a unary call is a stream of one message.
+pub type Reply = Result<Response<BoxStream<'static, Result<Bytes, Status>>>, Status>;
+
+/// Executes or relays every call of the service.
+#[tonic::async_trait]
+pub trait Handler: Send + Sync {
+    async fn handle(&self, call: &'static Call, request: AdminCall) -> Reply;
+}
+
+/// Replaces the generated server, which has a copy of tonic's request handling for each call.
+#[derive(Clone)]
+pub struct AdminServer(pub Arc<dyn Handler>);
+
+impl NamedService for AdminServer {
+    const NAME: &'static str = SERVICE_NAME;
+}
+
+impl tower::Service<http::Request<Body>> for AdminServer {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Some(call) = CALLS.iter().find(|call| call.path == request.uri().path()) else {
+            return Box::pin(async { Ok(Status::unimplemented("").into_http()) });
+        };
+        let method = Method { handler: Arc::clone(&self.0), call };
+        Box::pin(async { Ok(Grpc::new(Codec::default()).server_streaming(method, request).await) })
+    }
+}
+
+struct Method {
+    handler: Arc<dyn Handler>,
+    call: &'static Call,
+}
+
+impl tonic::server::ServerStreamingService<Bytes> for Method {
+    type Response = Bytes;
+    type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
+    type Future = BoxFuture<'static, Reply>;
+
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        let (handler, call) = (Arc::clone(&self.handler), self.call);
+        Box::pin(async move {
+            let decoded = (call.decode)(request.get_ref().clone()).map_err(codec::malformed)?;
+            let request: AdminCall = request.map(|_| decoded);
+            handler.handle(call, request).await
+        })
+    }
+}
+
+struct Binding {
     admin: AdminService,
     callers: Callers,
 }
 
-pub fn service(admin: AdminService, callers: Callers) -> AdminServer<Binding> {
-    AdminServer::new(Binding { admin, callers })
+pub fn service(admin: AdminService, callers: Callers) -> AdminServer {
+    AdminServer(Arc::new(Binding { admin, callers }))
 }
 
 /// The context of a call. A call is a node's own only if it arrived on the peer port and no name server relayed it;
 /// no field of the request can make it one.
-pub async fn authenticate<T: AdminRequest>(
-    edge: &Edge,
-    callers: Callers,
-    request: &Request<T>,
-) -> Result<CallContext, Status> {
+pub async fn authenticate(edge: &Edge, callers: Callers, request: &AdminCall) -> Result<CallContext, Status> {
     let headers = request.metadata();
     let timeout = headers.get("grpc-timeout").and_then(|value| parse_grpc_timeout(value.as_bytes()));
     let mut context = CallContext::internal(timeout.unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX));
@@ -64,51 +125,19 @@ pub async fn authenticate<T: AdminRequest>(
     Ok(context)
 }
 
-macro_rules! bind {
-    ($($method:ident($request:ident) -> $response:ident $_service:tt)*) => {
-        bind!(@all exchange_rosters(Rosters) -> Rosters $($method($request) -> $response)*);
-    };
-    (@all $($method:ident($request:ident) -> $response:ident)*) => {
-        #[tonic::async_trait]
-        impl Admin for Binding {
-            type ReadBackupStream = BoxStream<'static, Result<wire::BackupPiece, Status>>;
-
-            async fn read_backup(
-                &self,
-                request: Request<wire::ReadBackupRequest>,
-            ) -> Result<Response<Self::ReadBackupStream>, Status> {
-                let context = authenticate(self.admin.edge(), self.callers, &request).await?;
-                let stream = self.admin.read_backup(&context, request.into_inner()).await.map_err(status_of)?;
-                Ok(Response::new(stream.map_err(status_of).boxed()))
-            }
-
-            async fn node_status(
-                &self,
-                request: Request<wire::NodeStatusRequest>,
-            ) -> Result<Response<wire::NodeStatusResponse>, Status> {
-                let context = authenticate(self.admin.edge(), self.callers, &request).await?;
-                let is_older_node = context.internal && !request.metadata().contains_key(CALLER_LEVEL);
-                let mut status = self.admin.node_status(&context, request.into_inner()).await.map_err(status_of)?;
-                if is_older_node {
-                    limit_to_level_1(&mut status);
-                }
-                Ok(Response::new(status))
-            }
-
-            $(
-                async fn $method(
-                    &self,
-                    request: Request<wire::$request>,
-                ) -> Result<Response<wire::$response>, Status> {
-                    let context = authenticate(self.admin.edge(), self.callers, &request).await?;
-                    self.admin.$method(&context, request.into_inner()).await.map(Response::new).map_err(status_of)
-                }
-            )*
+#[tonic::async_trait]
+impl Handler for Binding {
+    async fn handle(&self, call: &'static Call, request: AdminCall) -> Reply {
+        let context = authenticate(self.admin.edge(), self.callers, &request).await?;
+        let is_older_node = context.internal && !request.metadata().contains_key(CALLER_LEVEL);
+        let responses = request.into_inner().execute(&self.admin, &context).await.map_err(status_of)?;
+        let responses = responses.map_err(status_of);
+        if is_older_node && call.path == codec::admin::node_status().path {
+            return Ok(Response::new(responses.map(|status| limit_to_level_1(status?)).boxed()));
         }
-    };
+        Ok(Response::new(responses.boxed()))
+    }
 }
-
-ledgermq_admin::admin_calls!(bind);
 
 /// A status request of this node to another one.
 pub fn node_status_request() -> Request<wire::NodeStatusRequest> {
@@ -118,10 +147,12 @@ pub fn node_status_request() -> Request<wire::NodeStatusRequest> {
 }
 
 /// A release before level 2 starts a new group at level 0 unless all members report the same level as it has.
-fn limit_to_level_1(status: &mut wire::NodeStatusResponse) {
+fn limit_to_level_1(encoded: Bytes) -> Result<Bytes, Status> {
+    let mut status: wire::NodeStatusResponse = codec::decode(encoded)?;
     for replica in status.groups.iter_mut().filter_map(|group| group.replica.as_mut()) {
         replica.knows_feature_level = replica.knows_feature_level.min(1);
     }
+    Ok(status.to_wire())
 }
 
 /// Never UNAVAILABLE or UNIMPLEMENTED: to clients, those describe the node that they are connected to.

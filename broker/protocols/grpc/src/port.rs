@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use h2::{Ping, PingPong};
 use ledgermq_common::coalescing::{Coalescing, coalescing};
@@ -46,31 +47,35 @@ const UNREAD_TIME: Duration = Duration::from_secs(60);
 impl Front {
     /// Serves its own calls and those of `others` until `incoming` ends; then says GOAWAY, and returns when the
     /// requests in progress are answered.
-    pub async fn serve(self, mut incoming: Incoming, others: Routes) {
-        let services = Services(self.clone());
-        let messaging =
-            MessagingServiceServer::new(services.clone()).max_decoding_message_size(CLIENT_REQUEST_BYTES_MAX);
-        let batch = BatchServer::new(services.clone()).max_decoding_message_size(CLIENT_REQUEST_BYTES_MAX);
-        let routes = others
-            .add_service(messaging)
-            .add_service(batch)
-            .add_service(KeysServer::new(services.clone()))
-            .add_service(OffsetsServer::new(services))
-            .prepare();
-        let (front, connections, leaving) = (Arc::new(self), TaskTracker::new(), CancellationToken::new());
-        // Also if this future is dropped.
-        let leaves = leaving.clone().drop_guard();
-        while let Some(Ok(stream)) = incoming.next().await {
-            connections.spawn(serve_connection(
-                Arc::clone(&front),
-                routes.clone(),
-                stream,
-                leaving.child_token(),
-            ));
-        }
-        drop(leaves);
-        connections.close();
-        connections.wait().await;
+    pub fn serve(self, mut incoming: Incoming, others: Routes) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let services = Services(self.clone());
+            let messaging = MessagingServiceServer::new(services.clone())
+                .max_decoding_message_size(CLIENT_REQUEST_BYTES_MAX);
+            let batch =
+                BatchServer::new(services.clone()).max_decoding_message_size(CLIENT_REQUEST_BYTES_MAX);
+            let routes = others
+                .add_service(messaging)
+                .add_service(batch)
+                .add_service(KeysServer::new(services.clone()))
+                .add_service(OffsetsServer::new(services))
+                .prepare();
+            let (front, connections, leaving) =
+                (Arc::new(self), TaskTracker::new(), CancellationToken::new());
+            // Also if this future is dropped.
+            let leaves = leaving.clone().drop_guard();
+            while let Some(Ok(stream)) = incoming.next().await {
+                connections.spawn(serve_connection(
+                    Arc::clone(&front),
+                    routes.clone(),
+                    stream,
+                    leaving.child_token(),
+                ));
+            }
+            drop(leaves);
+            connections.close();
+            connections.wait().await;
+        })
     }
 }
 

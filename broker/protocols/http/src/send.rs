@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use ledgermq_common::limits::{BATCH_TOPICS_MAX, COMMAND_BYTES_MAX, SEND_BATCH_MESSAGES_MAX};
 use ledgermq_common::message::{Message, MessageType};
@@ -96,15 +97,18 @@ response! {
 
 impl Web {
     /// Authorizes, validates and sends one message.
-    pub async fn send(
-        &self,
-        context: &CallContext,
-        topic: &str,
+    pub fn send<'a>(
+        &'a self,
+        context: &'a CallContext,
+        topic: &'a str,
         mut message: NewMessage,
-    ) -> Result<SendResult, Problem> {
-        self.edge().guard().authorize(context, [Intent::Produce(topic)])?;
-        let (body, sender) = (message.take_body()?, self.sender(context, &HeaderMap::new())?);
-        self.send_one(context, message.build(topic_name(topic)?, random_id(), body, &sender)?, false).await
+    ) -> BoxFuture<'a, Result<SendResult, Problem>> {
+        Box::pin(async move {
+            self.edge().guard().authorize(context, [Intent::Produce(topic)])?;
+            let (body, sender) = (message.take_body()?, self.sender(context, &HeaderMap::new())?);
+            self.send_one(context, message.build(topic_name(topic)?, random_id(), body, &sender)?, false)
+                .await
+        })
     }
 
     /// Cancels a delayed message, and returns its id.

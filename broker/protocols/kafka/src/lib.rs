@@ -40,15 +40,15 @@ mod redirect;
 mod sasl;
 mod transactions;
 
-use std::io;
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use ledgermq_admin::AdminService;
 use ledgermq_common::NodeId;
 use ledgermq_edge::Edge;
 use ledgermq_edge::directory::Directory;
-use ledgermq_listener::ClientStream;
+use ledgermq_listener::Incoming;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -95,18 +95,16 @@ impl Front {
 
     /// Serves the connections of the port. When `leaving` is cancelled, no more requests are read; returns when
     /// those in flight have their responses and the connections are closed.
-    pub async fn serve(
-        &self,
-        incoming: impl Stream<Item = io::Result<ClientStream>>,
-        leaving: CancellationToken,
-    ) {
-        let connections = TaskTracker::new();
-        let mut incoming = std::pin::pin!(incoming.take_until(leaving.cancelled()));
-        while let Some(Ok(stream)) = incoming.next().await {
-            connections.spawn(connection::serve(self.clone(), stream, leaving.child_token()));
-        }
-        connections.close();
-        connections.wait().await;
+    pub fn serve(&self, incoming: Incoming, leaving: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let connections = TaskTracker::new();
+            let mut incoming = std::pin::pin!(incoming.take_until(leaving.cancelled()));
+            while let Some(Ok(stream)) = incoming.next().await {
+                connections.spawn(connection::serve(self.clone(), stream, leaving.child_token()));
+            }
+            connections.close();
+            connections.wait().await;
+        })
     }
 
     fn edge(&self) -> &Edge {

@@ -38,6 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use ledgermq_edge::devices::Devices;
 use ledgermq_listener::{ClientStream, Incoming};
 use parking_lot::Mutex;
@@ -72,33 +73,35 @@ struct Front {
 }
 
 /// Serves `incoming` until it ends, and returns when the connections, which close after `leaving`, have ended.
-pub async fn serve(
+pub fn serve(
     config: MqttConfig,
     devices: Devices,
     counters: Arc<Counters>,
     mut incoming: Incoming,
     leaving: CancellationToken,
-) {
-    let _stops_readers = leaving.clone().drop_guard();
-    let front = Arc::new(Front {
-        config,
-        devices,
-        hub: Mutex::default(),
-        counters,
-        page_bytes: Arc::new(Semaphore::new(limits::PAGES_BYTES_MAX)),
-        leaving,
-    });
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            accepted = incoming.next() => match accepted {
-                Some(Ok(stream)) => drop(connections.spawn(serve_connection(Arc::clone(&front), Box::new(stream)))),
-                Some(Err(_)) | None => break,
-            },
-            Some(_) = connections.join_next() => {}
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let _stops_readers = leaving.clone().drop_guard();
+        let front = Arc::new(Front {
+            config,
+            devices,
+            hub: Mutex::default(),
+            counters,
+            page_bytes: Arc::new(Semaphore::new(limits::PAGES_BYTES_MAX)),
+            leaving,
+        });
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = incoming.next() => match accepted {
+                    Some(Ok(stream)) => drop(connections.spawn(serve_connection(Arc::clone(&front), Box::new(stream)))),
+                    Some(Err(_)) | None => break,
+                },
+                Some(_) = connections.join_next() => {}
+            }
         }
-    }
-    while connections.join_next().await.is_some() {}
+        while connections.join_next().await.is_some() {}
+    })
 }
 
 async fn serve_connection(front: Arc<Front>, stream: Box<ClientStream>) {

@@ -153,8 +153,7 @@ impl Front {
             };
             match stream {
                 Some(Ok(stream)) => {
-                    let served = connection::serve(self.clone(), port.clone(), stream, leaving.clone());
-                    connections.spawn(served);
+                    self.spawn_connection(&connections, port.clone(), stream, leaving.clone());
                 }
                 Some(Err(error)) => tracing::debug!(%error, "failed to hand a connection over to a gateway"),
                 None => break,
@@ -162,6 +161,17 @@ impl Front {
         }
         connections.close();
         connections.wait().await;
+    }
+
+    /// Neither generic nor `async`, so that the handlers are compiled in this crate only.
+    fn spawn_connection(
+        &self,
+        tasks: &TaskTracker,
+        port: Port,
+        stream: ClientStream,
+        leaving: CancellationToken,
+    ) {
+        tasks.spawn(connection::serve(self.clone(), port, stream, leaving));
     }
 
     /// Until this is called, every gateway is rejected.

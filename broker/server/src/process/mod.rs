@@ -49,6 +49,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::{join, join_all};
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use ledgermq_common::GroupId;
@@ -191,14 +192,17 @@ impl Broker {
 
     /// As [`Self::start`], inside a process that does other work. After a failed write, sync or apply the replica
     /// stays closed, and [`Node::closed_groups`] reports the fault; the process does not exit.
-    pub async fn start_embedded(config: BrokerConfig) -> Result<Self, StartError> {
-        Self::start_with(config, None, OnFault::CloseReplica).await
+    pub fn start_embedded(config: BrokerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_with(config, None, OnFault::CloseReplica))
     }
 
     /// As [`Self::start`], for a configuration that was read from a file. The broker records beside that file
     /// the members that its groups gain.
-    pub async fn start_from(config: BrokerConfig, config_file: Option<&Path>) -> Result<Self, StartError> {
-        Self::start_with(config, config_file, OnFault::ExitProcess).await
+    pub fn start_from(
+        config: BrokerConfig,
+        config_file: Option<&Path>,
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(Self::start_with(config, config_file, OnFault::ExitProcess))
     }
 
     async fn start_with(

@@ -55,6 +55,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use ledgermq_remoting::codes::response;
 use ledgermq_remoting_client::cluster::{Cluster, ClusterError, Queue};
 use parking_lot::Mutex;
@@ -130,22 +131,24 @@ impl Relay {
     }
 
     /// Returns when the relay was stopped, has failed, or is done with [`Options::until_level`].
-    pub async fn run(self: &Arc<Self>) -> Result<(), RelayError> {
-        self.connect().await?;
-        let mut supervisor = Supervisor::new(Arc::clone(self));
-        let ended = self.stopping.run_until_cancelled(supervisor.run()).await;
-        self.stopping.cancel();
-        let joined = supervisor.join().await;
-        if !matches!(ended, Some(Ok(()) | Err(RelayError::Pending(_)))) {
-            self.publish(Backlog::unknown("the last measurement failed"));
-            // Its failure is in the report.
-            let _ = timeout(LAST_ROUND_TIMEOUT, supervisor.round()).await;
-        }
-        ended.unwrap_or(Ok(())).and(joined)?;
-        match self.counters.expired.load(Ordering::Relaxed) {
-            0 => Ok(()),
-            expired => Err(RelayError::Expired(expired)),
-        }
+    pub fn run(self: &Arc<Self>) -> BoxFuture<'_, Result<(), RelayError>> {
+        Box::pin(async move {
+            self.connect().await?;
+            let mut supervisor = Supervisor::new(Arc::clone(self));
+            let ended = self.stopping.run_until_cancelled(supervisor.run()).await;
+            self.stopping.cancel();
+            let joined = supervisor.join().await;
+            if !matches!(ended, Some(Ok(()) | Err(RelayError::Pending(_)))) {
+                self.publish(Backlog::unknown("the last measurement failed"));
+                // Its failure is in the report.
+                let _ = timeout(LAST_ROUND_TIMEOUT, supervisor.round()).await;
+            }
+            ended.unwrap_or(Ok(())).and(joined)?;
+            match self.counters.expired.load(Ordering::Relaxed) {
+                0 => Ok(()),
+                expired => Err(RelayError::Expired(expired)),
+            }
+        })
     }
 
     /// One line that says what is copied and what is left.

@@ -7,11 +7,9 @@ mod routes;
 mod schema;
 
 use axum::response::Response;
-use futures_util::future::BoxFuture;
-use ledgermq_admin::AdminService;
-use ledgermq_edge::context::CallContext;
+use futures_util::TryStreamExt as _;
+use ledgermq_admin::calls::{CALLS, Call as AdminCall};
 use ledgermq_edge::group_call::Code;
-use ledgermq_proto::admin as wire;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::Value;
@@ -23,32 +21,6 @@ use crate::parameters::{Fields, invalid_field};
 
 /// Fields that only nodes set.
 const NODE_FIELDS: [&str; 3] = ["only_by_this_node", "only_plan", "sealed_password"];
-
-/// A call of the service, with its messages in protobuf encoding.
-struct AdminCall {
-    name: &'static str,
-    execute: fn(AdminService, CallContext, Vec<u8>) -> Executing,
-}
-
-type Executing = BoxFuture<'static, Result<Vec<u8>, Problem>>;
-
-macro_rules! calls {
-    ($($method:ident($request:ident) -> $response:ident $service:tt)*) => {
-        static CALLS: &[AdminCall] = &[$(AdminCall {
-            name: stringify!($method),
-            execute: |admin, context, request| Box::pin(async move {
-                let request = wire::$request::decode(request.as_slice()).map_err(internal)?;
-                Ok(admin.$method(&context, request).await?.encode_to_vec())
-            }),
-        }),*];
-
-        /// Each call with its implementation, which begins with `audited` if it changes something.
-        #[cfg(test)]
-        static IMPLEMENTATIONS: &[(&str, &str)] = &[$((stringify!($method), stringify!($service))),*];
-    };
-}
-
-ledgermq_admin::admin_calls!(calls);
 
 pub(crate) fn operations() -> impl Iterator<Item = Operation> {
     ROUTES.iter().map(|route| {
@@ -114,9 +86,11 @@ async fn execute(
         .extend(path_fields(route).map(|(parameter, field)| (field.to_owned(), call.path(parameter).into())));
     let method = schema::method(route.call);
     let request = from_fields(method.input(), fields)?;
-    let response = (admin_call.execute)(call.web.admin().clone(), call.context, request).await?;
+    let request = (admin_call.decode)(request.into()).map_err(internal)?;
+    let mut responses = request.execute(call.web.admin(), &call.context).await?;
+    let response = responses.try_next().await?.ok_or_else(|| internal("the response is missing"))?;
 
-    let response = DynamicMessage::decode(method.output(), response.as_slice()).map_err(internal)?;
+    let response = DynamicMessage::decode(method.output(), &response[..]).map_err(internal)?;
     let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
     let mut json = Vec::new();
     response
@@ -164,6 +138,7 @@ mod tests {
             .filter(|name| !known.contains(name))
             .collect();
         assert!(missing.is_empty(), "add a route to admin/routes.rs for {missing:?}");
+        assert_eq!(CALLS.len(), schema::methods().count(), "add the call to `admin_calls!`");
     }
 
     #[test]
@@ -175,7 +150,7 @@ mod tests {
                 "{}",
                 route.path
             );
-            let (_, implementation) = IMPLEMENTATIONS.iter().find(|(call, _)| *call == route.call).unwrap();
+            let call = CALLS.iter().find(|call| call.name == route.call).unwrap();
             let is_read_only = [
                 "list_",
                 "show_",
@@ -189,7 +164,7 @@ mod tests {
             ]
             .iter()
             .any(|verb| route.call.starts_with(verb));
-            let is_read_only = is_read_only && !implementation.contains("audited");
+            let is_read_only = is_read_only && !call.is_audited;
             assert!(
                 route.method != Method::GET || is_read_only,
                 "GET {} is not protected against CSRF",
