@@ -118,7 +118,8 @@ async fn commands_tell_what_they_did_and_what_is_wrong_with_what_was_typed() -> 
     told(&bed, "admin topic create files --queues 1")?;
     let file = ledgermq_client::Message::new("files", vec![0xff, 0]);
     let points = bed.cluster.broker_access_points();
-    ledgermq_client::Client::builder(&points).connect().await?.producer().send(file).await?;
+    let client = ledgermq_client::Client::builder(&points).connect().await?;
+    client.producer().send(file).await?;
     unread(&bed, "receive --topic files --group copies")?;
     let file = told(&bed, "receive --topic files --group copies --json")?;
     ensure!(file.contains(r#""delivery_attempt":1"#) && file.contains(r#""body_base64":"/wA=""#), "{file}");
@@ -126,6 +127,19 @@ async fn commands_tell_what_they_did_and_what_is_wrong_with_what_was_typed() -> 
     let raw = Command::new(binary()?).args(line.split(' ')).arg(points).output()?;
     ensure!(raw.stdout == [0xff, 0, b'\n'], "{raw:?}");
     ensure!(String::from_utf8(raw.stderr)?.contains("ignores the namespace"));
+
+    told(&bed, "admin topic create twins --queues 1")?;
+    for body in ["paid", "refunded"] {
+        client.producer().send(ledgermq_client::Message::new("twins", body).id("order-7")).await?;
+    }
+    told(&bed, "receive --topic twins --group dying --no-ack --count 2")?;
+    while told(&bed, "admin dlq list dying")?.matches("order-7").count() < 2 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let (is_good, _, note) = run(&bed, "admin dlq show dying order-7")?;
+    ensure!(is_good && note.contains("2 dead letters have this id"), "{note}");
+    let why = told(&bed, "admin why twins order-7 dying")?;
+    ensure!(why.contains("Several records have this id"), "{why}");
 
     told(&bed, "admin group delete billing")?;
     refused(&bed, "admin group delete billing", "consumer group billing does not exist")?;

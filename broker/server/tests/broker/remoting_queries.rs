@@ -82,13 +82,18 @@ fn retried_messages_and_dead_letters_are_found_under_the_topics_of_their_group()
     for (from, to, delay_level) in [(TOPIC, "%RETRY%readers", 1), ("%RETRY%readers", "%DLQ%readers", -1)] {
         for id in ["1", "2"] {
             let failed = eventually("the message is visible", || query(&mut wire, &by_key(from, id)).pop());
-            let back = SendBackRequest {
+            let back = |id: &str| SendBackRequest {
+                origin_message_id: Some(id.to_owned()),
                 physical_offset: failed.physical_offset,
                 consumer_group: "readers".to_owned(),
                 delay_level,
                 ..SendBackRequest::default()
             };
-            assert_eq!(wire.call(request::CONSUMER_SEND_MSG_BACK, &back).code, response::SUCCESS);
+            assert_eq!(
+                wire.call(request::CONSUMER_SEND_MSG_BACK, &back("lost")).code,
+                response::MESSAGE_ILLEGAL
+            );
+            assert_eq!(wire.call(request::CONSUMER_SEND_MSG_BACK, &back(id)).code, response::SUCCESS);
         }
         let found = eventually("the message is found", || {
             Some(query(&mut wire, &by_key(to, "2"))).filter(|it| !it.is_empty())

@@ -24,9 +24,14 @@ fn a_result_opens_its_own_message_and_a_retention_that_deletes_needs_a_confirmat
     }
 
     let form = http.with("Content-Type", "application/x-www-form-urlencoded");
-    for (typed, expected_ms) in
-        [("1h", "3600000"), ("6M", "3600000"), ("1ms", "3600000"), ("1ms&older=delete", "1")]
-    {
+    for (typed, expected_ms) in [
+        ("1h", "3600000"),
+        ("6M", "3600000"),
+        ("1ms", "3600000"),
+        ("default", "3600000"),
+        ("default&older=delete", "259200000"),
+        ("1ms&older=delete", "1"),
+    ] {
         form.post("/set-retention", format!("name=orders&retention={typed}"));
         assert_eq!(
             http.get("/v1/topics/orders/retention").ok()["parts"][0]["retention_ms"],

@@ -126,3 +126,22 @@ fn a_tail_is_paced_by_the_quota_of_its_topic() {
             .then_some(())
     });
 }
+
+#[test]
+fn an_event_id_of_a_deleted_topic_skips_nothing_in_its_successor() {
+    let cluster = start(1);
+    let http = Http::of(&cluster.nodes[0]);
+    let create = || {
+        http.request("PUT", "/v1/topics/orders?queues=1", "").ok();
+        http.send("orders", "", "first");
+        http.send("orders", "", "second");
+    };
+    create();
+    let id = http.events("GET", "/v1/topics/orders/events?from=beginning").message().id;
+    let resumed = http.with("Last-Event-ID", &id);
+    assert_eq!(resumed.events("GET", "/v1/topics/orders/events").message().data["body"], "second");
+    http.request("DELETE", "/v1/topics/orders", "").ok();
+    create();
+    assert!(id.contains('~'), "{id} would be accepted, and its stream would not end");
+    resumed.get("/v1/topics/orders/events").problem(400, "ILLEGAL_OFFSET", "was created again");
+}
