@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ledgermq_edge::users::settings::AccessMode;
+use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
 use ledgermq_peers::{InvalidSetting, PeerTlsMode, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};

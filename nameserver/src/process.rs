@@ -18,10 +18,10 @@ use futures_util::future::BoxFuture;
 use futures_util::future::join;
 use ledgermq_common::clock::SystemClock;
 use ledgermq_edge::Edge;
-use ledgermq_edge::group_call::NoLocalGroups;
-use ledgermq_edge::registry_client::REGISTER_BYTES_MAX;
-use ledgermq_edge::users::Guard;
-use ledgermq_edge::users::settings::read_keys;
+use ledgermq_edge::metadata::registry_client::REGISTER_BYTES_MAX;
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::policy::users::settings::read_keys;
+use ledgermq_edge::request::NoLocalGroups;
 use ledgermq_grpc::route::AdvertisedAddress;
 use ledgermq_grpc::{Front, FrontConfig};
 use ledgermq_listener::{
@@ -131,7 +131,7 @@ impl Nameserver {
             let follower = edge.clone();
             let follow_users = async move {
                 if follower.guard().is_on() {
-                    follower.follow_users().await;
+                    follower.metadata().follow_users().await;
                 }
             };
             let front = Front::new(
@@ -140,7 +140,7 @@ impl Nameserver {
             );
             let register = RegistryService::new(
                 registry.clone(),
-                edge.leaders().clone(),
+                edge.router().leaders().clone(),
                 peer_tls.clone(),
                 Arc::clone(&guard),
                 config.registry.require_authentication,
@@ -201,7 +201,7 @@ impl Nameserver {
     /// Ends long polls and telemetry streams, says GOAWAY, and waits for the requests in progress.
     pub async fn shutdown(mut self) {
         self.leaving.cancel();
-        self.edge.stop();
+        self.edge.router().stop();
         let clients = join(&mut self.clients, &mut self.remoting);
         if tokio::time::timeout(DRAIN_TIME, clients).await.is_err() {
             warn!("requests were still in flight when the client port was closed");

@@ -21,11 +21,11 @@ use async_trait::async_trait;
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::names::{NameError, excerpt};
 use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, NodeId, Term, TopicName};
-use ledgermq_edge::group_call::{ConsumerGroupDescription, Leadership};
-use ledgermq_edge::leaders::LeaderTable;
-use ledgermq_edge::registry_client::{NODE_PROOF, signed_fields};
-use ledgermq_edge::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
-use ledgermq_edge::users::Guard;
+use ledgermq_edge::metadata::registry_client::{NODE_PROOF, signed_fields};
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
+use ledgermq_edge::request::{ConsumerGroupDescription, Leadership};
+use ledgermq_edge::routing::leaders::LeaderTable;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_peers::{PeerTls, PeerTlsMode};
 use ledgermq_proto::raft::GroupIdentity;
@@ -703,7 +703,10 @@ mod tests {
         let registry = Registry::new(Duration::from_millis(crate::config::EXPIRY_MS_MIN));
         registry.register_from(Registrant::Authenticated, registration("g", 5, 1, &["g"])).expect("valid");
         assert!(!registry.register(registration("g", 6, 2, &["g"])).expect("valid").accepted);
-        tokio::time::advance(LEADER_PROTECTED_FOR + ledgermq_edge::registry_client::HEARTBEAT_INTERVAL).await;
+        tokio::time::advance(
+            LEADER_PROTECTED_FOR + ledgermq_edge::metadata::registry_client::HEARTBEAT_INTERVAL,
+        )
+        .await;
         assert!(registry.register(registration("g", 6, 2, &["g"])).expect("valid").accepted);
         assert_eq!(leader_of(&registry, "g"), Some(NodeId(2)));
         assert_eq!(registry.counters.expired.load(Ordering::Relaxed), 0);

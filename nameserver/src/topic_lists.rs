@@ -1,4 +1,4 @@
-//! The topics of each broker group, and how registrations change them ([`ledgermq_edge::route_updates`]).
+//! The topics of each broker group, and how registrations change them ([`ledgermq_edge::metadata::route_updates`]).
 //!
 //! A list is *complete* unless its pages are still arriving or it has reached [`TOPICS_PER_GROUP_MAX`]. Only a
 //! complete list can say that a topic does not exist; otherwise the edge asks the leader.
@@ -8,9 +8,9 @@ use std::ops::Bound;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{GroupName, TopicName};
-use ledgermq_edge::group_call::TopicDescription;
-use ledgermq_edge::protobuf;
-use ledgermq_edge::topology::TopicKnowledge;
+use ledgermq_edge::request::TopicDescription;
+use ledgermq_edge::request::topology::TopicKnowledge;
+use ledgermq_edge::request::wire::protobuf;
 use ledgermq_proto::registry as pb;
 
 use crate::registry::{RegisterError, count};
@@ -166,10 +166,10 @@ fn read_topics(topics: Vec<pb::TopicRoute>) -> Result<BTreeMap<TopicName, TopicD
             message_type: protobuf::topic_type(topic.message_type),
             queues: topic.queues,
             created: UnixMillis(topic.created_ms),
-            placement: topic.placement.and_then(ledgermq_edge::placement::read),
+            placement: topic.placement.and_then(ledgermq_edge::request::wire::placement::read),
             // Only producers of brokers' ports are asked about what such a topic has.
             is_mixed: false,
-            config: ledgermq_edge::topic_config::read(topic.config),
+            config: ledgermq_edge::request::wire::topic_config::read(topic.config),
             revoked_perm: 0,
             reopened: UnixMillis(topic.reopened_ms),
         };

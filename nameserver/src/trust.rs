@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ledgermq_common::GroupName;
-use ledgermq_edge::registry_client::HEARTBEAT_INTERVAL;
-use ledgermq_edge::topology::GroupView;
+use ledgermq_edge::metadata::registry_client::HEARTBEAT_INTERVAL;
+use ledgermq_edge::request::topology::GroupView;
 
 /// Two heartbeats. With one more heartbeat it is below the shortest expiry, so routes have no gap when a broker
 /// of an older release becomes leader.

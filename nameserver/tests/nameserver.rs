@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ledgermq_common::{GroupName, NodeId, Term, TopicName};
-use ledgermq_edge::group_call::TopicDescription;
-use ledgermq_edge::registry_client::{Announcement, RegistryClient};
-use ledgermq_edge::route_updates::{ListVersion, TopicRoutes};
-use ledgermq_edge::topology::{TopicKnowledge, Topology as _};
-use ledgermq_edge::users::Guard;
-use ledgermq_edge::users::settings::{AccessMode, read_keys};
+use ledgermq_edge::metadata::registry_client::{Announcement, RegistryClient};
+use ledgermq_edge::metadata::route_updates::{ListVersion, TopicRoutes};
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::policy::users::settings::{AccessMode, read_keys};
+use ledgermq_edge::request::TopicDescription;
+use ledgermq_edge::request::topology::{TopicKnowledge, Topology as _};
 use ledgermq_nameserver::{Nameserver, NameserverConfig};
 use ledgermq_peers::{PeerTls, PeerTlsMode, PeerTlsSection, TcpConnect};
 use ledgermq_proto::rocketmq::{self as rmq, Code};

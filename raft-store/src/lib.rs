@@ -2,6 +2,27 @@
 //!
 //! What a broker sees is [`Group`] (propose, read, watch, hand over) and the [`StateMachine`] it
 //! brings. No openraft type leaves this crate, and nothing outside `io` opens a file.
+//!
+//! | Modules | Job |
+//! |---|---|
+//! | `io` | the disk boundary |
+//! | `frame`, `segment`, `superblock`, `commit_log` | the format; `commit_log::recovery` tells a torn tail from corruption |
+//! | `writer` | the one thread of a group that orders votes, appends, truncations and purges |
+//! | `raft_thread` | runs Raft apart from requests (ADR 0022), and writes single entries itself (ADR 0068) |
+//! | `raft`, `group` | the adapter for openraft; the public handle |
+//! | `offline` | reads and patches a closed log |
+//!
+//! Invariants:
+//! - Frames are written only at the end of the newest segment, except by a repair that restores identical frames
+//!   (ADR 0039).
+//! - The committed bytes of all replicas are identical at the same physical offset, except for the local fields of the
+//!   frame header. An entry starts where the previous one ends, or at the next segment if it does not fit. A follower
+//!   computes that offset and checks it against the leader's.
+//! - The Raft membership names the random replica id of a directory. A node with a lost or damaged log is removed,
+//!   catches up as a learner, and votes again (ADR 0025).
+//! - Replicas compare their histories by hash chain, because a restored disk breaks Raft's assumptions. A log with
+//!   committed entries that the group lacks is set aside, never truncated (ADR 0042).
+//! - Raft's threads read only from memory. A table beside each segment finds an older entry with one read (ADR 0027).
 
 mod commit_log;
 pub mod defects;

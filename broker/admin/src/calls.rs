@@ -6,15 +6,17 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::codec::{self, Wire};
 use prost::DecodeError;
 
-use crate::node::{self, BackupStream, DrainAction};
+use crate::kafka::partition_groups;
+use crate::node::{BackupStream, DrainAction};
+use crate::topics::{self, lite_topics, retention, spread, topic_config};
 use crate::{
-    AdminRequest, AdminService, Error, Result, audit, consumer_groups, devices, lite_topics, messages,
-    monitoring, partition_groups, quotas, retention, spread, topic_config, topics, transactions, users,
+    AdminRequest, AdminService, Error, Result, audit, consumer_groups, messages, monitoring, mqtt, nodes,
+    quotas, transactions, users,
 };
 
 /// Invokes `$consumer!` with one row for each unary call that clients make:
@@ -64,15 +66,15 @@ macro_rules! admin_calls {
         resolve_transaction(ResolveTransactionRequest) -> ResolveTransactionResponse
             { audited transactions::resolve }
 
-        bind_device_topic(BindDeviceTopicRequest) -> DeviceBindings { audited devices::bind }
-        unbind_device_topic(UnbindDeviceTopicRequest) -> DeviceBindings { audited devices::unbind }
-        list_device_bindings(ListDeviceBindingsRequest) -> DeviceBindings { plain devices::list_bindings }
-        list_device_sessions(ListDeviceSessionsRequest) -> DeviceSessionPage { plain devices::list_sessions }
-        show_device_session(ShowDeviceSessionRequest) -> DeviceSession { plain devices::show_session }
+        bind_device_topic(BindDeviceTopicRequest) -> DeviceBindings { audited mqtt::bind }
+        unbind_device_topic(UnbindDeviceTopicRequest) -> DeviceBindings { audited mqtt::unbind }
+        list_device_bindings(ListDeviceBindingsRequest) -> DeviceBindings { plain mqtt::list_bindings }
+        list_device_sessions(ListDeviceSessionsRequest) -> DeviceSessionPage { plain mqtt::list_sessions }
+        show_device_session(ShowDeviceSessionRequest) -> DeviceSession { plain mqtt::show_session }
         delete_device_session(DeleteDeviceSessionRequest) -> DeleteDeviceSessionResponse
-            { audited devices::delete_session }
-        list_retained(ListRetainedRequest) -> RetainedPage { plain devices::list_retained }
-        delete_retained(DeleteRetainedRequest) -> DeleteRetainedResponse { audited devices::delete_retained }
+            { audited mqtt::delete_session }
+        list_retained(ListRetainedRequest) -> RetainedPage { plain mqtt::list_retained }
+        delete_retained(DeleteRetainedRequest) -> DeleteRetainedResponse { audited mqtt::delete_retained }
 
         // The log entry that changes a quota contains the audit event.
         set_quota(SetQuotaRequest) -> SetQuotaResponse { plain quotas::set }
@@ -99,18 +101,18 @@ macro_rules! admin_calls {
         test_acl(TestAclRequest) -> TestAclResponse { plain users::test }
         list_audit(ListAuditRequest) -> ListAuditResponse { plain audit::list }
 
-        cluster_status(ClusterStatusRequest) -> ClusterStatusResponse { plain node::cluster_status }
+        cluster_status(ClusterStatusRequest) -> ClusterStatusResponse { plain nodes::cluster_status }
         transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse
             { audited on_node!(transfer_leadership) }
         upgrade_group(UpgradeGroupRequest) -> UpgradeGroupResponse { audited on_node!(upgrade_group) }
         rejoin_replica(RejoinReplicaRequest) -> RejoinReplicaResponse { audited on_node!(rejoin_replica) }
         change_members(ChangeMembersRequest) -> MembersPlan { audited on_node!(change_members) }
-        plan_members(ChangeMembersRequest) -> MembersPlan { plain node::plan_members }
-        add_group(AddGroupRequest) -> AddGroupResponse { audited node::add_group }
+        plan_members(ChangeMembersRequest) -> MembersPlan { plain nodes::plan_members }
+        add_group(AddGroupRequest) -> AddGroupResponse { audited nodes::add_group }
         drain_node(DrainNodeRequest) -> DrainNodeResponse { audited on_node!(drain, DrainAction::Set) }
         show_drain(DrainNodeRequest) -> DrainNodeResponse { plain on_node!(drain, DrainAction::Show) }
-        list_producers(ListProducersRequest) -> ListProducersResponse { plain node::list_producers }
-        list_producer_page(ListProducerPageRequest) -> ProducerPage { plain node::list_producer_page }
+        list_producers(ListProducersRequest) -> ListProducersResponse { plain nodes::list_producers }
+        list_producer_page(ListProducerPageRequest) -> ProducerPage { plain nodes::list_producer_page }
         ask_client(AskClientRequest) -> AskClientResponse { plain on_node!(ask_client) }
     }};
 }

@@ -6,21 +6,20 @@ use std::sync::Arc;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{FeatureLevel, GroupName};
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, Refused};
-use ledgermq_edge::topology::ClusterView;
-use ledgermq_edge::users::home_of;
+use ledgermq_edge::request::topology::{ClusterView, home_of};
+use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Outcome;
 
 use crate::node::Node;
-use crate::{AdminService, Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// Proof that a request was authorized. All its steps run with the principal and the deadline of that request.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(crate) service: AdminService,
+    pub(crate) edge: Edge,
+    pub(crate) node: Option<Arc<dyn Node>>,
     pub(crate) context: CallContext,
 }
 
@@ -41,17 +40,21 @@ impl Cluster {
     }
 
     pub(crate) fn edge(&self) -> &Edge {
-        &self.service.edge
+        &self.edge
     }
 
     pub(crate) fn node(&self) -> Result<&dyn Node> {
-        let node = self.service.node.as_deref();
+        let node = self.node.as_deref();
         node.ok_or_else(|| Error::unsupported("a name server cannot execute this call; send it to a broker"))
     }
 
     /// For steps that the principal needs no permission of its own for.
     pub(crate) fn as_node(&self) -> Self {
-        self.service.cluster(&self.context.by_this_node())
+        self.with_context(self.context.by_this_node())
+    }
+
+    pub(crate) fn with_context(&self, context: CallContext) -> Self {
+        Self { edge: self.edge.clone(), node: self.node.clone(), context }
     }
 
     pub(crate) fn view(&self) -> Result<Arc<ClusterView>> {
@@ -80,7 +83,7 @@ impl Cluster {
     /// The first broker group that may have a member which does not support `level`.
     pub(crate) async fn group_below(&self, level: FeatureLevel) -> Result<Option<GroupName>> {
         for group in self.groups()? {
-            if !self.edge().all_know(&self.context, &group, level).await? {
+            if !self.edge().router().all_know(&self.context, &group, level).await? {
                 return Ok(Some(group));
             }
         }
@@ -88,7 +91,7 @@ impl Cluster {
     }
 
     pub(crate) async fn call(&self, group: &GroupName, request: GroupRequest) -> Result<GroupResponse> {
-        Ok(self.edge().call(group, &self.context, &request).await?)
+        Ok(self.edge().router().call(group, &self.context, &request).await?)
     }
 
     /// Executes an operation on the leader of a broker group. `T` is the type of its result, or `()` to drop it.

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use ledgermq_common::GroupName;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
-use ledgermq_proto::admin::{retry_policy, set_consumer_group_request};
 
-use crate::names::{check_consumer_group, check_topic};
+use crate::kafka::partition_groups;
+use crate::lookup::{check_consumer_group, check_topic};
 use crate::paging::{fit, next_page, page_size};
-use crate::{Change, Cluster, Result, partition_groups};
+use crate::{Change, Cluster, Result};
 
 impl Change {
     pub async fn set_consumer_group(&self, request: wire::SetConsumerGroupRequest) -> Result<()> {
@@ -37,57 +36,6 @@ pub async fn set(
         consumer_group = Some(cluster.operate(&group, Operation::SetConsumerGroup(request.clone())).await?);
     }
     Ok(wire::SetConsumerGroupResponse { consumer_group })
-}
-
-/// Copies the settings of all consumer groups from the oldest broker group to one that was added later. Equal
-/// settings are not written again, so each retry gets further.
-pub async fn copy_settings(cluster: &Cluster, to: &GroupName) -> Result<()> {
-    // The permission to add a broker group or to spread a topic covers this step.
-    let cluster = &cluster.as_node();
-    let present = settings_in(cluster, to).await?;
-    for (name, settings) in settings_in(cluster, &cluster.home()?).await? {
-        if present.get(&name) != Some(&settings) {
-            cluster.operate::<()>(to, Operation::SetConsumerGroup(settings)).await?;
-        }
-    }
-    Ok(())
-}
-
-async fn settings_in(
-    cluster: &Cluster,
-    group: &GroupName,
-) -> Result<BTreeMap<String, wire::SetConsumerGroupRequest>> {
-    let (mut all, mut after) = (BTreeMap::new(), String::new());
-    loop {
-        let list = Operation::ListConsumerGroups(wire::ListConsumerGroupsRequest { after, max: 0 });
-        let page: wire::ListConsumerGroupsResponse = cluster.operate(group, list).await?;
-        all.extend(page.consumer_groups.into_iter().map(|shown| (shown.name.clone(), settings_of(shown))));
-        if page.next.is_empty() {
-            return Ok(all);
-        }
-        after = page.next;
-    }
-}
-
-fn settings_of(shown: wire::ConsumerGroup) -> wire::SetConsumerGroupRequest {
-    let (retry, attributes) = (shown.retry.unwrap_or_default(), shown.attributes.unwrap_or_default());
-    wire::SetConsumerGroupRequest {
-        name: shown.name,
-        fifo: Some(shown.fifo),
-        max_attempts: retry.max_attempts,
-        backoff: retry.backoff.map(|backoff| match backoff {
-            retry_policy::Backoff::Exponential(of) => set_consumer_group_request::Backoff::Exponential(of),
-            retry_policy::Backoff::Customised(of) => set_consumer_group_request::Backoff::Customised(of),
-        }),
-        priority_factor: Some(attributes.priority_factor),
-        // The first subscription binds it, and only in the broker groups that have its lite topics.
-        lite_bind_topic: Some(attributes.lite_bind_topic).filter(|topic| !topic.is_empty()),
-        lite_exclusive: Some(attributes.lite_exclusive),
-        lite_client_quota: Some(attributes.lite_client_quota),
-        lite_reset_offset_exclusive: Some(attributes.lite_reset_offset_exclusive),
-        lite_reset_offset_unsubscribe: Some(attributes.lite_reset_offset_unsubscribe),
-        pops: Some(shown.pops),
-    }
 }
 
 /// Deletes the consumer group and the partition group of this name, or nothing if either has a member.
@@ -139,19 +87,6 @@ pub async fn show(
         );
     }
     Ok(wire::ShowConsumerGroupResponse { consumer_group })
-}
-
-/// Whether any broker group has the consumer group.
-pub async fn exists(cluster: &Cluster, name: &str) -> Result<bool> {
-    for group in cluster.groups()? {
-        let request = wire::ShowConsumerGroupRequest { name: name.to_owned(), with_members: false };
-        let shown: wire::ConsumerGroup =
-            cluster.operate(&group, Operation::ShowConsumerGroup(request)).await?;
-        if shown.exists {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// The settings are those of the first broker group that has the consumer group; members come from all.

@@ -1,8 +1,7 @@
 //! Why an admin call failed. Each front maps the kind to a code of its protocol.
 
 use ledgermq_access::Illegal;
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
+use ledgermq_edge::request::{CallFailed, Code, GroupResponse, Refused};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -61,7 +60,7 @@ impl Error {
 }
 
 impl From<Refused> for Error {
-    fn from(Refused { code, message }: Refused) -> Self {
+    fn from(Refused { code, message, .. }: Refused) -> Self {
         let kind = match code {
             Code::TopicNotFound | Code::ConsumerGroupNotFound | Code::NotFound => ErrorKind::NotFound,
             Code::BadRequest | Code::PayloadTooLarge | Code::IllegalTopic | Code::IllegalConsumerGroup => {

@@ -14,29 +14,27 @@
 //!   and consumer groups, and it writes one audit event for the command.
 //!
 //! Every step carries the principal, so leaders authorize it again and the edge applies Deny rules to its result.
+//!
+//! Features build on [`Cluster`], and `calls` builds on the features. `common/types/tests/layers.rs` has their order.
 
 mod audit;
-mod audit_parameters;
 pub mod calls;
 mod cluster;
 pub mod codes;
 mod consumer_groups;
-mod devices;
 mod error;
-mod lite_topics;
+mod group_settings;
+mod kafka;
+mod lookup;
 mod messages;
 mod monitoring;
+mod mqtt;
 mod names;
 pub mod node;
+mod nodes;
 mod paging;
-mod partition_groups;
-mod partitions;
 mod permissions;
-mod producer_transactions;
 mod quotas;
-mod retention;
-mod spread;
-mod topic_config;
 mod topics;
 mod transactions;
 mod users;
@@ -45,18 +43,18 @@ use std::sync::Arc;
 
 use ledgermq_common::audit::AuditEvent;
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::CallContext;
 
 pub use self::cluster::{Change, Cluster};
 pub use self::error::{Error, ErrorKind, Result};
+pub use self::kafka::producer_transactions::PRODUCER_TRANSACTION_PREFIX;
 pub use self::monitoring::timeline::describe_event;
 pub use self::monitoring::{HISTORY_STEP_MS, matches_search};
 pub use self::names::check_names;
 use self::node::Node;
 pub use self::permissions::AdminRequest;
-pub use self::producer_transactions::PRODUCER_TRANSACTION_PREFIX;
-pub use self::topic_config::TopicUpdate;
+pub use self::topics::topic_config::TopicUpdate;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -91,8 +89,7 @@ impl AdminService {
     /// Whether this node would allow the caller to do this. It counts no rejection, so a user interface may call it
     /// to hide an action. [`AdminRequest::intent`] is the intent of a call.
     pub fn may(&self, context: &CallContext, intent: Intent<'_>) -> bool {
-        let guard = self.edge.guard();
-        guard.lets_everybody_in() || guard.vouches_for(context, [intent])
+        self.edge.guard().would_allow(context, intent)
     }
 
     /// Authorizes a protocol's own command that changes no topic or consumer group.
@@ -120,6 +117,6 @@ impl AdminService {
     }
 
     fn cluster(&self, context: &CallContext) -> Cluster {
-        Cluster { service: self.clone(), context: context.clone() }
+        Cluster { edge: self.edge.clone(), node: self.node.clone(), context: context.clone() }
     }
 }

@@ -2,16 +2,17 @@
 
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, QueueId, rocketmq_names};
-use ledgermq_edge::group_call::{GroupRequest, GroupResponse, OffsetQuery, OffsetRequest};
+use ledgermq_edge::request::{GroupRequest, GroupResponse, OffsetQuery, OffsetRequest};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::reset_offsets_request::To;
 use rand::Rng as _;
 
-use crate::names::{check_consumer_group, topic_name};
+use crate::kafka::partition_groups::positions;
+use crate::lookup::check_consumer_group;
+use crate::names::topic_name;
 use crate::paging::next_page;
-use crate::partition_groups::positions;
 use crate::{Change, Cluster, Error, ErrorKind, Result};
 
 /// A broker group gets the operation twice if its leader changes, and consumers may have advanced in between. The

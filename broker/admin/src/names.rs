@@ -1,12 +1,12 @@
 //! The admin API creates only names that RocketMQ allows, although the core accepts more (ADR 0052). A request may
 //! name any topic or consumer group that exists.
 
-use ledgermq_common::{ConsumerGroupName, TopicName, rocketmq_names};
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::validate::Invalid;
+use ledgermq_common::{TopicName, rocketmq_names};
+use ledgermq_edge::request::Refused;
+use ledgermq_edge::request::validate::Invalid;
 use ledgermq_proto::admin::group_operation::Operation;
 
-use crate::{Cluster, Error, Result, consumer_groups, topics};
+use crate::{Error, Result};
 
 /// The name of a topic that should exist.
 pub(crate) fn topic_name(name: &str) -> Result<TopicName> {
@@ -16,21 +16,6 @@ pub(crate) fn topic_name(name: &str) -> Result<TopicName> {
 /// The name of a topic that may be created.
 pub(crate) fn new_topic_name(name: &str) -> Result<TopicName> {
     rocketmq_names::topic(name).map_err(|error| Error::invalid_argument(error.to_string()))
-}
-
-/// Passes if the topic exists or may be created.
-pub(crate) async fn check_topic(cluster: &Cluster, name: &str) -> Result<()> {
-    let Err(invalid) = new_topic_name(name) else { return Ok(()) };
-    if topics::describe(cluster, &topic_name(name)?).await?.is_empty() { Err(invalid) } else { Ok(()) }
-}
-
-/// Passes if the consumer group exists or may be created.
-pub(crate) async fn check_consumer_group(cluster: &Cluster, name: &str) -> Result<()> {
-    let Err(invalid) = rocketmq_names::check_consumer_group(name) else { return Ok(()) };
-    if ConsumerGroupName::parse(name).is_ok() && consumer_groups::exists(cluster, name).await? {
-        return Ok(());
-    }
-    Err(Refused::from(Invalid::ConsumerGroup(invalid)).into())
 }
 
 /// Checks the names in an operation by RocketMQ's rules, for a front that sends it to a leader itself.

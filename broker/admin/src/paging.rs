@@ -12,7 +12,7 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
 use crate::cluster::FromOutcome;
-use crate::{Cluster, ErrorKind, Result, topics};
+use crate::{Cluster, ErrorKind, Result, lookup};
 
 const PAGE_ITEMS_MAX: usize = 1_000;
 /// Half of the 4 MiB that clients accept by default.
@@ -117,7 +117,7 @@ pub async fn next_page<P: GroupPage>(
 
 async fn is_hosted_before(cluster: &Cluster, topic: &str, group: &str) -> Result<bool> {
     let (false, Ok(topic)) = (group.is_empty(), TopicName::parse(topic)) else { return Ok(false) };
-    Ok(topics::describe(cluster, &topic).await?.keys().any(|host| host.as_str() < group))
+    Ok(lookup::describe(cluster, &topic).await?.keys().any(|host| host.as_str() < group))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A request about the cluster as a whole, or about whatever a transaction id names, requires a permission on the
 //! cluster. A principal that may administer the cluster can change users, so it is as powerful as a super user.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::query_messages_request::By;
 

@@ -1,17 +1,17 @@
-//! Quota rules, which the broker group that has the users stores ([`ledgermq_edge::quotas`]).
+//! Quota rules, which the broker group that has the users stores ([`ledgermq_edge::policy::quotas`]).
 
 use std::time::Duration;
 
 use ledgermq_common::quota::{InvalidQuota, QuotaKey, Scope};
 use ledgermq_common::{features, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::quotas::wire::{read_key, read_limits, write};
+use ledgermq_edge::policy::quotas::wire::{read_key, read_limits, write};
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
 use crate::audit::stored_event;
 use crate::names::topic_name;
-use crate::{Cluster, Error, Result, consumer_groups, topics};
+use crate::{Cluster, Error, Result, consumer_groups, lookup};
 
 /// For the lookup of a rule's subject, which only yields a warning.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub async fn set(cluster: &Cluster, request: wire::SetQuotaRequest) -> Result<wi
         )));
     }
     change(cluster, quota.clone(), false).await?;
-    let node = cluster.service.cluster(&CallContext::internal(LOOKUP_TIMEOUT));
+    let node = cluster.with_context(CallContext::internal(LOOKUP_TIMEOUT));
     Ok(wire::SetQuotaResponse { quota: Some(quota), warnings: Vec::from_iter(warning(&node, &key).await) })
 }
 
@@ -93,7 +93,7 @@ async fn warning(node: &Cluster, key: &QuotaKey) -> Option<String> {
     let (kind, exists) = match key.scope {
         _ if key.is_default() => return None,
         Scope::User => ("user", !node.users(name).await.ok()?.is_empty()),
-        Scope::Topic => ("topic", !topics::describe(node, &topic_name(name).ok()?).await.ok()?.is_empty()),
+        Scope::Topic => ("topic", !lookup::describe(node, &topic_name(name).ok()?).await.ok()?.is_empty()),
         Scope::Group => {
             let request = wire::ShowConsumerGroupRequest { name: name.clone(), with_members: false };
             ("consumer group", consumer_groups::show(node, request).await.ok()?.consumer_group?.exists)

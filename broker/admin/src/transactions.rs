@@ -6,14 +6,15 @@
 use ledgermq_common::GroupName;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::transaction_id::TransactionId;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse};
-use ledgermq_edge::transactions::{Decision, DecisionSource, EndTransaction};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::transactions::{Decision, DecisionSource, EndTransaction};
+use ledgermq_edge::request::{Code, GroupRequest, GroupResponse};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::rocketmq::TransactionResolution;
 
-use crate::{Cluster, Error, ErrorKind, PRODUCER_TRANSACTION_PREFIX, Result, producer_transactions};
+use crate::kafka::producer_transactions;
+use crate::{Cluster, Error, ErrorKind, PRODUCER_TRANSACTION_PREFIX, Result};
 
 const PAGE_DEFAULT: u32 = 100;
 const PAGE_MAX: u32 = 1000;

@@ -1,4 +1,4 @@
-//! Users and their ACLs, which one broker group stores ([`ledgermq_edge::users`]).
+//! Users and their ACLs, which one broker group stores ([`ledgermq_edge::policy::users`]).
 //!
 //! The node that receives a password encrypts it, so that no other node and no log sees it.
 //!
@@ -14,7 +14,7 @@ use ledgermq_access::{
     check_name, check_secret,
 };
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::users::wire::{read_rule, read_stored};
+use ledgermq_edge::policy::users::wire::{read_rule, read_stored};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -200,7 +200,7 @@ pub async fn list(cluster: &Cluster, request: wire::ListUsersRequest) -> Result<
         let found = stored(cluster, &request.username).await?;
         let found = found
             .ok_or_else(|| Error::not_found(format!("there is no user {}", excerpt(&request.username))))?;
-        let users = vec![ledgermq_edge::users::wire::write(&found)];
+        let users = vec![ledgermq_edge::policy::users::wire::write(&found)];
         return Ok(wire::ListUsersResponse { users, next: String::new() });
     }
     let page = page(cluster, request.after).await?;
@@ -231,7 +231,7 @@ pub async fn test(cluster: &Cluster, request: wire::TestAclRequest) -> Result<wi
     let users = Users::new(&user, &Keys::default());
     let judged = if kind == ResourceKind::Subject {
         let (bindings, subject) =
-            (cluster.edge().device_bindings(cluster.context()).await?, name.unwrap_or("#"));
+            (cluster.edge().mqtt().device_bindings(cluster.context()).await?, name.unwrap_or("#"));
         // The request has no client id, so this level stands for the device's own.
         let need =
             SubjectNeed { subject, topic: bindings.topic_of(subject), client_id: "${client}", actions };

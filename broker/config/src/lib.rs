@@ -30,7 +30,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ledgermq_common::{GroupId, GroupName, NodeId};
-pub use ledgermq_edge::users::settings::AccessMode;
+pub use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::RouteEndpoints;
 use ledgermq_peers::{InvalidSetting, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use ledgermq_common::delay_levels::{self, DelayLevels};
 use ledgermq_common::limits;
 use ledgermq_common::topic_config::RETENTION_S_DEFAULT;
-use ledgermq_edge::validate::{DELIVERY_DELAY_MS_DEFAULT, DELIVERY_DELAY_MS_MAX};
+use ledgermq_edge::request::validate::{DELIVERY_DELAY_MS_DEFAULT, DELIVERY_DELAY_MS_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::{InvalidValue, RETENTION_S_MAX, refused, within};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_admin::{ErrorKind, Result};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::CallContext;
 use ledgermq_http::{Problem, Web};
 use ledgermq_proto::admin as wire;
 use tokio::time::Instant;

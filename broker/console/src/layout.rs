@@ -3,7 +3,7 @@
 use axum::http::header::{LOCATION, SET_COOKIE};
 use axum::http::{Method, StatusCode};
 use axum::response::{AppendHeaders, Html, IntoResponse as _, Response};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::icons::{self, Icon};

@@ -3,12 +3,12 @@
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, ResetMark};
 
-use super::applied::devices::DeviceAnswer;
-use super::applied::producers::coordinator::CoordinatorOutcome;
-use super::applied::producers::participant::ParticipantOutcome;
-use super::applied::producers::sequences::SequenceRefusal;
 use super::applied::transaction_conflicts::{ConflictListing, Resolution};
 use super::names::{ConsumerGroupId, Decision, DeliveryEpoch, Generation, GroupMode, TopicId};
+use crate::applied::kafka::producers::coordinator::CoordinatorOutcome;
+use crate::applied::kafka::producers::participant::ParticipantOutcome;
+use crate::applied::kafka::producers::sequences::SequenceRefusal;
+use crate::applied::mqtt::DeviceAnswer;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -83,7 +83,7 @@ pub enum Answer {
     },
     LiteSynced(LiteSynced),
     LocksContested,
-    PartitionGroup(super::applied::partition_groups::GroupOutcome),
+    PartitionGroup(crate::applied::kafka::partition_groups::GroupOutcome),
     /// The names of the consumer groups that expired.
     ConsumerGroupsExpired(Vec<String>),
     /// How many lite topics went.

@@ -66,12 +66,12 @@ mod damage;
 mod dead_letters;
 pub mod defects;
 mod derived_files;
-mod devices;
 mod digest;
 mod encoded;
 mod generation_questions;
 mod group_mode;
 mod heard;
+mod kafka;
 mod kept;
 mod key_index;
 mod list_file;
@@ -79,10 +79,10 @@ mod lite;
 mod machine;
 mod message_search;
 mod meta_store;
+mod mqtt;
 pub mod names;
 mod offsets;
 mod opened_batch;
-mod partition_groups;
 mod persistence;
 mod planner;
 mod questions;
@@ -113,22 +113,22 @@ pub use answer::{
 pub use applied::QueueRange;
 pub use applied::access::Audited;
 pub use applied::catalog::{CATALOG_TOPICS_MAX, CatalogTopic};
-pub use applied::devices::{DeviceAnswer, DeviceSession, Retained};
 pub use applied::generations::GENERATIONS_MAX;
 pub use applied::group_admin::FORBIDDEN_TOPICS_MAX;
-pub use applied::leases::RELEASED_CLIENT_INVISIBLE_MS;
-pub use applied::members::{JoinedMember, QueueLock};
-pub use applied::offsets::OffsetState;
-pub use applied::partition_groups::{
+pub use applied::kafka::partition_groups::{
     GROUP_METADATA_BYTES_MAX, GroupHeader, GroupMember, GroupOutcome, GroupPhase, GroupRefusal,
     PARTITION_GROUP_MEMBERS_MAX,
 };
-pub use applied::producers::coordinator::{CoordinatorOutcome, DecidedTransaction, ProducerRejection};
-pub use applied::producers::participant::ParticipantOutcome;
-pub use applied::producers::queries::{
+pub use applied::kafka::producers::coordinator::{CoordinatorOutcome, DecidedTransaction, ProducerRejection};
+pub use applied::kafka::producers::participant::ParticipantOutcome;
+pub use applied::kafka::producers::queries::{
     ActiveProducer, DueTransaction, TransactionStatus, TransactionalIdView,
 };
-pub use applied::producers::sequences::{ProducerSequence, SequenceRefusal};
+pub use applied::kafka::producers::sequences::{ProducerSequence, SequenceRefusal};
+pub use applied::leases::RELEASED_CLIENT_INVISIBLE_MS;
+pub use applied::members::{JoinedMember, QueueLock};
+pub use applied::mqtt::{DeviceAnswer, DeviceSession, Retained};
+pub use applied::offsets::OffsetState;
 pub use applied::progress::Lease;
 pub use applied::quotas::StoredQuotas;
 pub use applied::timers::FIRED_PER_ENTRY_MAX;
@@ -182,11 +182,11 @@ pub use command::{
 pub use command::{JoinTopic, Roster, RosterNode};
 pub use consume_queue::{InBatch, IndexEntry, Span, SpanContent, SpanMarker};
 pub use dead_letters::{DeliveryState, EndedDelivery};
-pub use devices::DeviceStats;
 pub use digest::StateDigest;
 pub use generation_questions::{DrainCandidate, Draining, EndedView, Growth, PlacementView};
 pub use group_mode::ModePlan;
 pub use heard::LockPlan;
+pub use kafka::{FetchedOffset, MemberView, PartitionGroupView, TopicOffsets};
 pub use kept::KeptFiles;
 pub use kept::file::{KeptError, is_kept};
 pub use kept::store::KeptStore;
@@ -197,13 +197,13 @@ pub use machine::{
     OpenStateError, StateConfig,
 };
 pub use message_search::{FoundRecord, RecordAt};
+pub use mqtt::DeviceStats;
 pub use names::CatalogId;
 pub use names::{
     AttemptHash, BodyEncoding, ClientHash, ConsumerGroupId, Decision, DeliveryEpoch, Generation, GroupMode,
     MessageIdHash, MessageType, OrderKey, Permission, ResetId, TopicId,
 };
 pub use opened_batch::{OpenedBatch, PlaceId};
-pub use partition_groups::{FetchedOffset, MemberView, PartitionGroupView, TopicOffsets};
 pub use planner::{
     HOLES_OF_QUEUE_MAX, LeasePlan, LeftPlaces, OthersWant, PLAN_SCAN_ENTRIES_MAX, PLAN_SKIPPED_ENTRIES_MIN,
     PlannedMessage, QueueChoice, ReceiveRequest, TagFilter,

@@ -54,11 +54,11 @@ pub const REMOTING: FeatureLevel = FeatureLevel::new(1);
 /// RocketMQ's system topics (`broker/state/src/applied/topic_config.rs`).
 pub const TOPIC_CONFIG: FeatureLevel = FeatureLevel::new(3);
 
-/// Device sessions, retained messages, bindings, and ACL rules for subjects (`broker/state/src/applied/devices`).
+/// Device sessions, retained messages, bindings, and ACL rules for subjects (`broker/state/src/applied/mqtt`).
 pub const DEVICE_SESSIONS: FeatureLevel = FeatureLevel::new(3);
 
 /// Sessions and shares keep their backlogs through retention, new options and new bindings; more subscriptions, and
-/// late wills (`broker/state/src/applied/devices`).
+/// late wills (`broker/state/src/applied/mqtt`).
 pub const DEVICE_BACKLOGS: FeatureLevel = FeatureLevel::new(4);
 
 /// Users and their rules, and what administrators did.
@@ -113,18 +113,18 @@ pub const KEPT_FILES: FeatureLevel = FeatureLevel::new(4);
 pub const SEGMENT_REUSE: FeatureLevel = FeatureLevel::new(3);
 
 /// The partition catalog, partition groups and their offsets, and the deletion of messages on request
-/// (`broker/state/src/applied/catalog.rs`, `broker/state/src/applied/partition_groups`).
+/// (`broker/state/src/applied/catalog.rs`, `broker/state/src/applied/kafka/partition_groups`).
 pub const PARTITION_CATALOG: FeatureLevel = FeatureLevel::new(3);
 
 /// Producer ids, sequences and transactions of record batches, and ACL rules for transactional ids
-/// (`broker/state/src/applied/producers`).
+/// (`broker/state/src/applied/kafka/producers`).
 pub const PRODUCERS: FeatureLevel = FeatureLevel::new(3);
 
 /// A recovery or restore records where each queue ended (`broker/state/src/applied/histories.rs`).
 pub const HISTORIES: FeatureLevel = FeatureLevel::new(4);
 
 /// The end of a transaction can begin the next epoch of its producer, which also outlasts a timeout
-/// (`broker/state/src/applied/producers/coordinator.rs`).
+/// (`broker/state/src/applied/kafka/producers/coordinator.rs`).
 pub const TRANSACTION_EPOCHS: FeatureLevel = FeatureLevel::new(4);
 
 /// `retention.bytes` takes effect when it is set, and a topic that is created by its partitions has a default retention

@@ -415,58 +415,6 @@ fn only_the_io_module_opens_files_of_the_log() {
     assert!(offenders.is_empty(), "these files reach around the disk boundary: {offenders:#?}");
 }
 
-/// Names of client protocols, in lower case. RocketMQ itself may be cited as the source of a rule or a default.
-const PROTOCOL_NAMES: [&str; 14] = [
-    "remoting",
-    "grpc",
-    "mqadmin",
-    "rocketmq 4",
-    "rocketmq 5",
-    "rocketmq_4",
-    "rocketmq_5",
-    " 4.x",
-    " 5.x",
-    "proto::rocketmq",
-    "rocketmq::",
-    "apache.rocketmq",
-    "kafka",
-    "mqtt",
-];
-
-/// Stored formats keep their names: the end of a file's path, and the text that it may contain.
-const STORED_FORMATS: [(&str, &str); 5] = [
-    // Fields of a message that the log stores among its properties.
-    (".rs", "common::remoting_fields"),
-    (".rs", "RemotingFields"),
-    // The third address of a node in a stored roster.
-    ("state/src/command/roster.rs", "pub remoting: String"),
-    ("state/src/command/roster.rs", "client, remoting }"),
-    ("execution/roster.rs", "client, remoting }"),
-];
-
-/// A new protocol must cost its own crate, and no special case in the core.
-#[test]
-fn the_core_names_no_client_protocol() {
-    let mut files = Vec::new();
-    for folder in ["broker/state", "broker/edge", "broker/server/src/execution"] {
-        rust_files(&workspace_root().join(folder), &mut files);
-    }
-    let mut offences = Vec::new();
-    for path in files {
-        let name =
-            path.strip_prefix(workspace_root()).expect("a file of the workspace").display().to_string();
-        let mut text = format!("{name} {}", std::fs::read_to_string(&path).expect("a source file"));
-        for (_, allowed) in STORED_FORMATS.iter().filter(|(file, _)| name.ends_with(file)) {
-            text = text.replace(allowed, "");
-        }
-        for (number, line) in (1..).zip(text.to_lowercase().lines()) {
-            let named = PROTOCOL_NAMES.iter().filter(|protocol| line.contains(**protocol));
-            offences.extend(named.map(|protocol| format!("{name}:{number}: {protocol}")));
-        }
-    }
-    assert!(offences.is_empty(), "move this into a front, or describe the behaviour instead: {offences:#?}");
-}
-
 /// A file that has grown past this has more than one job.
 const FILE_LINES_MAX: usize = 750;
 

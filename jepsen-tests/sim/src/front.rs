@@ -28,10 +28,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::forward::frame;
-use ledgermq_edge::group_call::{GroupRequest, GroupResponse};
-use ledgermq_edge::transactions::{AskedTransaction, ProducerHash, TransactionCheck};
+use ledgermq_edge::request::transactions::{AskedTransaction, ProducerHash, TransactionCheck};
+use ledgermq_edge::request::wire::frame;
+use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[cfg(doc)]

@@ -33,14 +33,12 @@ use ledgermq_broker::metrics::Metrics;
 use ledgermq_common::clock::{Clock, SteppedClock};
 use ledgermq_common::{ConsumerGroupName, FeatureLevel, GroupName, PhysicalOffset, TopicName};
 use ledgermq_edge::Edge;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::forward::frame;
-use ledgermq_edge::group_call::{
-    Code, ConsumerGroupDescription, GroupRequest, GroupResponse, LocalGroups as _, NotExecuted, OffsetQuery,
-    OffsetRequest,
+use ledgermq_edge::request::topology::{ClusterView, TopicKnowledge, Topology};
+use ledgermq_edge::request::wire::frame;
+use ledgermq_edge::request::{
+    Arrival, CallContext, Code, ConsumerGroupDescription, GroupRequest, GroupResponse, LocalGroups as _,
+    NotExecuted, OffsetQuery, OffsetRequest,
 };
-use ledgermq_edge::topology::{ClusterView, TopicKnowledge, Topology};
 use ledgermq_peers::{ByteStream, Connect};
 use ledgermq_raft_store::Group;
 use ledgermq_raft_store::io::SimulatedDisk;

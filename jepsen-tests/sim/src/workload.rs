@@ -29,7 +29,7 @@ use bytes::Bytes;
 use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::features;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, NotExecuted};
+use ledgermq_edge::request::{Code, GroupRequest, GroupResponse, NotExecuted};
 use ledgermq_state::DeliveryEpoch;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join;
-use ledgermq_edge::context::ClientLanguage;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::ClientLanguage;
 use ledgermq_edge::sessions::{Role, SessionInfo};
-use ledgermq_edge::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::client_page::Count;
 use ledgermq_proto::admin::connected_client::Connection;

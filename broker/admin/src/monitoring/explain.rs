@@ -23,7 +23,7 @@ pub async fn explain(cluster: &Cluster, request: wire::WhyRequest) -> Result<wir
     let mut explanation = candidates.max_by_key(relevance).unwrap_or_default();
     // Otherwise the explanation is marked as incomplete.
     if unavailable.is_empty() {
-        crate::partition_groups::positions::explain(cluster, &request, &mut explanation).await?;
+        crate::kafka::partition_groups::positions::explain(cluster, &request, &mut explanation).await?;
     }
     if matches!(MessageState::parse(&explanation.code), Some(MessageState::Consumed | MessageState::Expired))
     {
@@ -41,7 +41,7 @@ pub async fn explain(cluster: &Cluster, request: wire::WhyRequest) -> Result<wir
     if explanation.code == MessageState::BehindTransaction.code() {
         // The explanation is right without the names.
         explanation.detail =
-            crate::producer_transactions::in_words(cluster, &request.topic).await.unwrap_or_default();
+            crate::kafka::producer_transactions::in_words(cluster, &request.topic).await.unwrap_or_default();
     }
     explanation.message = describe(&explanation, &request);
     Ok(wire::ExplainMessageResponse { explanation: Some(explanation), unavailable })

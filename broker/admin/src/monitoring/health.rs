@@ -28,7 +28,7 @@ pub async fn check(cluster: &Cluster, request: wire::CheckHealthRequest) -> Resu
     let node = cluster.node()?;
     let mut findings = node.findings();
     if request.only_by_this_node {
-        return Ok(report(findings, cluster.edge().now().get()));
+        return Ok(report(findings, cluster.edge().router().now().get()));
     }
     let mut survey = Survey::new(cluster)?;
     let (status, peers, of_leaders) =
@@ -54,7 +54,7 @@ pub async fn check(cluster: &Cluster, request: wire::CheckHealthRequest) -> Resu
     if findings.iter().filter(|finding| is_open(finding)).count() == status.nodes.len() {
         findings.iter_mut().filter(|finding| is_open(finding)).for_each(|finding| finding.node = 0);
     }
-    Ok(report(findings, cluster.edge().now().get()))
+    Ok(report(findings, cluster.edge().router().now().get()))
 }
 
 /// Merges the findings about the same subjects, sorts and describes them.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledgermq_common::names::{excerpt, retry_topic};
 use ledgermq_common::{ConsumerGroupName, GroupName};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::inspection::{Kind, ReadStats, Subscription};
 

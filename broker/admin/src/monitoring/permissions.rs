@@ -1,6 +1,6 @@
 //! What the caller may do.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::permissions::Permission;
 
@@ -45,7 +45,7 @@ pub async fn show(cluster: &Cluster, request: wire::ShowPermissionsRequest) -> R
     let permissions = operations.into_iter().map(|(operation, intent)| Permission {
         operation: operation.to_owned(),
         resource: intent.resource(),
-        allowed: cluster.service.may(context, intent),
+        allowed: cluster.edge().guard().would_allow(context, intent),
     });
     Ok(wire::Permissions {
         user: context.asker.as_ref().map(|principal| principal.user.to_string()).unwrap_or_default(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::GroupName;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::inspection::Kind;
@@ -54,7 +54,7 @@ impl<'a> Survey<'a> {
         let context = self.cluster.context();
         let deadline =
             self.timeout.map_or(context.deadline, |time| context.deadline.min(Instant::now() + time));
-        let cluster = &self.cluster.service.cluster(&CallContext { deadline, ..context.clone() });
+        let cluster = &self.cluster.with_context(CallContext { deadline, ..context.clone() });
         let mut calls = Vec::new();
         for group in self.groups.iter().filter(|group| !self.failures.contains_key(*group)) {
             let Some(operation) = operation(group) else { continue };

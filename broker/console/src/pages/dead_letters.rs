@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder, DeadLetter};
 use maud::{Markup, html};
 use tokio::time::Instant;

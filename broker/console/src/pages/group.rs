@@ -1,6 +1,6 @@
 //! One consumer group: its lag over time and by topic and queue, its members and its retry policy.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::retry_policy::Backoff;
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! The list of consumer groups, and the cells that show a lag.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder, Lag};
 use maud::{Markup, html};
 

@@ -1,6 +1,6 @@
 //! Changing the members of a broker group after a plan, and draining a node.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_members_request::Change;
 use ledgermq_proto::admin::members_plan::Stage;

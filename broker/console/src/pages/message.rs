@@ -1,6 +1,6 @@
 //! One message: why a consumer group has not consumed it, its timeline, its body and its properties.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder, QueriedMessage};
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! Searching the messages of a topic, and following it live. Neither consumes a message.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::{self as wire, QueriedMessage};
 use maud::{Markup, html};

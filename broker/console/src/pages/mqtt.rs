@@ -1,7 +1,7 @@
 //! MQTT: sessions, retained messages, and the topics that are bound to MQTT names.
 
 use ledgermq_common::devices::NEVER_EXPIRES;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use maud::{Markup, html};
 

@@ -1,6 +1,6 @@
 //! The health of the cluster with its reasons, its traffic, and the greatest lags.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder, Severity, TopicOrder};
 use maud::{Markup, html};
 

@@ -1,7 +1,7 @@
 //! Rate limits by user, topic or consumer group, and their use.
 
 use bytesize::ByteSize;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::{self as wire, Quota};
 use maud::{Markup, html};
 

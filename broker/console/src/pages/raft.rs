@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::cluster_status_response::Group;
 use ledgermq_proto::admin::{self as wire, Replica};
 use maud::{Markup, html};

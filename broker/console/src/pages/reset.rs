@@ -3,7 +3,7 @@
 //! The confirmation carries the time that was previewed, not the text that the user typed, and a reset id, so a
 //! repeated request moves nothing.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::reset_offsets_request::To;
 use maud::{Markup, html};

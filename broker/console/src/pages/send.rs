@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_http::NewMessage;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::rocketmq::MessageType;

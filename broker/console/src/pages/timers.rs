@@ -1,6 +1,6 @@
 //! Delayed messages that are not due yet.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use maud::{Markup, html};
 

@@ -4,7 +4,7 @@ use futures_util::future::OptionFuture;
 use ledgermq_admin::ErrorKind;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder};
 use ledgermq_proto::rocketmq::MessageType;

@@ -1,6 +1,6 @@
 //! The list of topics.
 
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::{self as wire, TopicOrder};
 use ledgermq_proto::rocketmq::MessageType;
 use maud::{Markup, html};

@@ -1,7 +1,7 @@
 //! Half messages that wait for their outcome, and outcomes that conflicted.
 
 use ledgermq_admin::PRODUCER_TRANSACTION_PREFIX;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::resolve_transaction_request::Action;
 use ledgermq_proto::admin::transaction::State;

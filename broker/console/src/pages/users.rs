@@ -1,7 +1,7 @@
 //! Users, their ACL rules, and a tester that names the deciding rule.
 
 use futures_util::future::OptionFuture;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use maud::{Markup, html};

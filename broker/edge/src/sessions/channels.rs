@@ -14,11 +14,9 @@ use std::sync::atomic::Ordering;
 use ledgermq_common::{ConsumerGroupName, GroupName, QueueOffset, TopicName};
 use tokio::sync::watch;
 
-use super::Sessions;
-use crate::context::CallContext;
-use crate::edge::Edge;
-use crate::offsets::QueueOf;
-use crate::transactions::{ProducerHash, TransactionCheck};
+use super::{Clients, Sessions};
+use crate::request::transactions::{ProducerHash, TransactionCheck};
+use crate::request::{CallContext, QueueOf};
 
 /// [`Role::Producer`]s of all channels together. Further ones are ignored, and get no transaction checks here.
 const PRODUCER_TOPICS_MAX: usize = 1_000_000;
@@ -102,19 +100,22 @@ pub(super) struct Holders {
     pub has_half_messages: bool,
 }
 
-impl Edge {
-    pub fn sessions(&self) -> &Sessions {
-        &self.shared.sessions
-    }
-
+impl Clients {
     /// Opens a channel to the client of `context`, and opens or touches its session.
     pub fn open_channel(&self, context: &CallContext, sink: impl Sink) -> Channel {
-        if !self.shared.sessions.is_watching.swap(true, Ordering::Relaxed) {
-            self.spawn_per_group(|edge, group| async move {
-                tokio::join!(edge.watch_transaction_checks(&group), edge.watch_lite_evictions(&group));
+        if !self.sessions.is_watching.swap(true, Ordering::Relaxed) {
+            let clients = self.clone();
+            self.router.spawn_per_group(move |group| {
+                let clients = clients.clone();
+                async move {
+                    tokio::join!(
+                        clients.watch_transaction_checks(&group),
+                        clients.watch_lite_evictions(&group)
+                    );
+                }
             });
         }
-        self.shared.sessions.open_channel(context, Arc::new(sink))
+        self.sessions.open_channel(context, Arc::new(sink))
     }
 }
 

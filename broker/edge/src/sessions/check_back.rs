@@ -27,17 +27,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use ledgermq_common::{GroupName, TopicName};
 use tracing::debug;
 
 use super::channels::signal;
-use super::{Event, Role, Sessions, Table};
-use crate::context::CallContext;
-use crate::edge::Edge;
-use crate::group_call::{GroupRequest, GroupResponse};
-use crate::leader_watch::PAUSE;
-use crate::topology::TopicKnowledge;
-use crate::transactions::{AskedTransaction, AwaitTransactionChecks, ProducerHash, TransactionCheck};
+use super::{Clients, Event, Role, Sessions, Table};
+use crate::request::topology::TopicKnowledge;
+use crate::request::transactions::{
+    AskedTransaction, AwaitTransactionChecks, ProducerHash, TransactionCheck,
+};
+use crate::request::{CallContext, GroupRequest, GroupResponse};
+use crate::routing::leader_watch::PAUSE;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Topics in one request to a leader. A node with more watches the first ones only.
@@ -45,31 +46,37 @@ const TOPICS_MAX: usize = 10_000;
 /// Senders in one request to a leader. The half messages of older ones are checked with any producer.
 const SENDERS_MAX: usize = 10_000;
 
-impl Edge {
-    pub(super) async fn watch_transaction_checks(&self, group: &GroupName) {
-        let changed = self.sessions().table.lock().channels.producers_changed.subscribe();
-        let request = |poll_until| {
-            let topics = self.topics_to_check(group);
-            (!topics.is_empty()).then(|| {
-                let senders = self.sessions().half_message_senders();
-                GroupRequest::AwaitTransactionChecks(AwaitTransactionChecks { topics, senders, poll_until })
-            })
-        };
-        let handle = |response| async move {
-            let GroupResponse::TransactionChecks(checks) = response else { return false };
-            self.ask_producers(group, &checks).await;
-            true
-        };
-        self.watch_leader(group, changed, request, handle).await;
+impl Clients {
+    pub(super) fn watch_transaction_checks<'a>(&'a self, group: &'a GroupName) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let changed = self.sessions.table.lock().channels.producers_changed.subscribe();
+            let request = |poll_until| {
+                let topics = self.topics_to_check(group);
+                (!topics.is_empty()).then(|| {
+                    let senders = self.sessions.half_message_senders();
+                    GroupRequest::AwaitTransactionChecks(AwaitTransactionChecks {
+                        topics,
+                        senders,
+                        poll_until,
+                    })
+                })
+            };
+            let handle = |response| async move {
+                let GroupResponse::TransactionChecks(checks) = response else { return false };
+                self.ask_producers(group, &checks).await;
+                true
+            };
+            self.router.watch_leader(group, changed, request, handle).await;
+        })
     }
 
     /// Returns the topics that have a producer here, except those known to accept no transactions.
     fn topics_to_check(&self, group: &GroupName) -> Vec<TopicName> {
-        let may_have_transactions = |topic: &TopicName| match self.shared.topology.topic(group, topic) {
+        let may_have_transactions = |topic: &TopicName| match self.router.topology().topic(group, topic) {
             TopicKnowledge::Known(description) => description.takes_halves(),
             TopicKnowledge::Absent | TopicKnowledge::Unknown => true,
         };
-        let topics = self.sessions().produced_topics().into_iter();
+        let topics = self.sessions.produced_topics().into_iter();
         let topics =
             topics.filter(|(topic, has_half_messages)| *has_half_messages || may_have_transactions(topic));
         topics.map(|(topic, _)| topic).take(TOPICS_MAX).collect()
@@ -77,7 +84,7 @@ impl Edge {
 
     async fn ask_producers(&self, group: &GroupName, checks: &[TransactionCheck]) {
         let ask = |check: &TransactionCheck| {
-            let producer = Some(self.sessions().push_check(check)?);
+            let producer = Some(self.sessions.push_check(check)?);
             Some(AskedTransaction { id: check.id, number: check.number, producer })
         };
         let asked: Vec<_> = checks.iter().filter_map(ask).collect();
@@ -87,7 +94,7 @@ impl Edge {
         }
         let context = CallContext::internal(REPORT_TIMEOUT);
         let report = GroupRequest::TransactionsAsked(asked);
-        if let Err(failed) = self.shared.caller.call(group, &context, &report, context.deadline).await {
+        if let Err(failed) = self.router.caller().call(group, &context, &report, context.deadline).await {
             debug!(%group, %failed, "failed to report transaction checks to the leader; they are not counted");
         }
     }

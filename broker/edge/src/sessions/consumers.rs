@@ -22,10 +22,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::Sessions;
-use crate::context::CallContext;
-use crate::edge::Edge;
-use crate::group_call::{ClientHeartbeat, ClientLost, ClientTermination, GroupRequest};
+use super::{Clients, Sessions};
+use crate::request::{CallContext, ClientHeartbeat, ClientLost, ClientTermination, GroupRequest};
 
 const RECONNECT_GRACE_POLLING: Duration = Duration::from_secs(5);
 const RECONNECT_GRACE_IDLE: Duration = Duration::from_secs(15);
@@ -59,15 +57,15 @@ pub(crate) struct OpenPoll<'a> {
     is_complete: bool,
 }
 
-impl Edge {
+impl Clients {
     /// Forwards a consumer's heartbeat in the background, so that its response does not wait for an election.
     pub fn consumer_heartbeat(&self, context: &CallContext, consumer_group: ConsumerGroupName) {
         self.track_consumer(context, &consumer_group);
         if let Ok(permit) = HEARTBEATS_IN_FLIGHT.try_acquire() {
-            let (edge, context) = (self.clone(), context.clone());
+            let (clients, context) = (self.clone(), context.clone());
             tokio::spawn(async move {
                 let heartbeat = GroupRequest::ClientHeartbeat(ClientHeartbeat { consumer_group });
-                edge.notify_leaders(&context, &heartbeat).await;
+                clients.notify_leaders(&context, &heartbeat).await;
                 drop(permit);
             });
         }
@@ -76,7 +74,7 @@ impl Edge {
     /// Ends the client's long polls and releases its leases. A failure is not returned, because the client cannot act
     /// on it and the leases expire anyway.
     pub async fn terminate_client(&self, context: &CallContext, consumer_group: Option<ConsumerGroupName>) {
-        self.sessions().terminate(&context.client_id);
+        self.sessions.terminate(&context.client_id);
         if consumer_group.is_some() {
             let termination = GroupRequest::ClientTermination(ClientTermination { consumer_group });
             self.notify_leaders(context, &termination).await;
@@ -86,24 +84,24 @@ impl Edge {
     /// Records that the client consumes in the group, and watches the connection of this request.
     pub fn track_consumer(&self, context: &CallContext, consumer_group: &ConsumerGroupName) {
         let (Some(connection), Some(peer)) = (&context.connection, context.peer) else { return };
-        if !self.sessions().connect(context, peer, consumer_group) {
+        if !self.sessions.connect(context, peer, consumer_group) {
             return;
         }
-        let (edge, client_id, closed) = (self.clone(), context.client_id.clone(), connection.ends());
-        tokio::spawn(self.stopping().clone().run_until_cancelled_owned(async move {
+        let (clients, client_id, closed) = (self.clone(), context.client_id.clone(), connection.ends());
+        tokio::spawn(self.router.stopping().clone().run_until_cancelled_owned(async move {
             closed.await;
-            for lost in edge.sessions().disconnect(&client_id, peer).await {
+            for lost in clients.sessions.disconnect(&client_id, peer).await {
                 let context =
                     CallContext { client_id: client_id.clone(), ..CallContext::internal(REPORT_TIMEOUT) };
-                edge.notify_leaders(&context, &GroupRequest::ClientLost(lost)).await;
+                clients.notify_leaders(&context, &GroupRequest::ClientLost(lost)).await;
             }
         }));
     }
 
     /// Sends the request to the leader of every broker group, and only logs failures.
     pub(crate) async fn notify_leaders(&self, context: &CallContext, request: &GroupRequest) {
-        let Ok(cluster) = self.cluster(context).await else { return };
-        let calls = cluster.groups.keys().map(|group| self.call(group, context, request));
+        let Ok(cluster) = self.router.cluster(context).await else { return };
+        let calls = cluster.groups.keys().map(|group| self.router.call(group, context, request));
         for failed in join_all(calls).await.into_iter().filter_map(Result::err) {
             debug!(client = context.client_id, %failed, "failed to report a client's state to a broker group");
         }

@@ -13,15 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use ledgermq_common::{ConsumerGroupName, GroupName, TopicName};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::{Event, Role, Sessions};
-use crate::context::CallContext;
-use crate::edge::Edge;
-use crate::group_call::{AwaitTakenLite, GroupRequest, GroupResponse, LiteAction, TakenLite};
-use crate::leader_watch::PAUSE;
+use super::{Clients, Event, Role, Sessions};
+use crate::request::{AwaitTakenLite, CallContext, GroupRequest, GroupResponse, LiteAction, TakenLite};
+use crate::routing::leader_watch::PAUSE;
 
 /// Clients in one request to a leader. Further ones are not notified; they only stop receiving the lite topic.
 const CLIENTS_MAX: usize = 10_000;
@@ -39,24 +38,26 @@ pub(crate) struct Additions(BTreeMap<String, Instant>);
 /// Attached to the session.
 type AdditionsBySubscription = BTreeMap<(ConsumerGroupName, TopicName), Arc<Mutex<Additions>>>;
 
-impl Edge {
-    pub(super) async fn watch_lite_evictions(&self, group: &GroupName) {
-        let changed = self.sessions().table.lock().channels.lite_changed.subscribe();
-        let request = |poll_until| {
-            let client_ids = self.sessions().lite_consumers();
-            (!client_ids.is_empty())
-                .then(|| GroupRequest::AwaitTakenLite(AwaitTakenLite { client_ids, poll_until }))
-        };
-        let handle = |response| async move {
-            let GroupResponse::TakenLite(evictions) = response else { return false };
-            if evictions.is_empty() {
-                // A leader that is stopping ends each poll at once.
-                tokio::time::sleep(PAUSE).await;
-            }
-            evictions.iter().for_each(|eviction| self.sessions().push_eviction(eviction));
-            true
-        };
-        self.watch_leader(group, changed, request, handle).await;
+impl Clients {
+    pub(super) fn watch_lite_evictions<'a>(&'a self, group: &'a GroupName) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let changed = self.sessions.table.lock().channels.lite_changed.subscribe();
+            let request = |poll_until| {
+                let client_ids = self.sessions.lite_consumers();
+                (!client_ids.is_empty())
+                    .then(|| GroupRequest::AwaitTakenLite(AwaitTakenLite { client_ids, poll_until }))
+            };
+            let handle = |response| async move {
+                let GroupResponse::TakenLite(evictions) = response else { return false };
+                if evictions.is_empty() {
+                    // A leader that is stopping ends each poll at once.
+                    tokio::time::sleep(PAUSE).await;
+                }
+                evictions.iter().for_each(|eviction| self.sessions.push_eviction(eviction));
+                true
+            };
+            self.router.watch_leader(group, changed, request, handle).await;
+        })
     }
 }
 

@@ -36,11 +36,25 @@ use tokio::time::Instant;
 pub use self::channels::{Channel, Event, Role, Sink};
 use self::channels::{ChannelId, Channels};
 use self::consumers::Consumer;
-use crate::context::{CallContext, ClientLanguage};
+use crate::request::{CallContext, ClientLanguage};
+use crate::routing::Router;
 
 /// Beyond this, only a channel opens a session; the limits on connections and streams bound the channels.
 const SESSIONS_MAX: usize = 300_000;
 const EXPIRY: Duration = Duration::from_millis(CLIENT_EXPIRY_MS);
+
+/// Connects the registry with the leaders: it reports consumers to them, and pushes their events to clients.
+#[derive(Clone)]
+pub struct Clients {
+    router: Router,
+    pub(crate) sessions: Arc<Sessions>,
+}
+
+impl Clients {
+    pub(crate) fn new(router: Router) -> Self {
+        Self { router, sessions: Arc::default() }
+    }
+}
 
 #[derive(Default)]
 pub struct Sessions {

@@ -5,9 +5,8 @@ use ledgermq_common::{GroupId, GroupName, PhysicalOffset, TopicName};
 use tokio::time::advance;
 
 use super::*;
-use crate::context::Asker;
-use crate::group_call::{Delivered, LiteAction, TakenLite};
-use crate::transactions::{ProducerHash, TransactionCheck};
+use crate::request::transactions::{ProducerHash, TransactionCheck};
+use crate::request::{Asker, Delivered, LiteAction, TakenLite};
 
 fn topic(name: &str) -> TopicName {
     TopicName::parse(name).expect("a topic name")

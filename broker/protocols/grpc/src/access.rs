@@ -9,10 +9,9 @@ use ledgermq_access::credential::of_basic;
 use ledgermq_access::signature::of_grpc;
 use ledgermq_access::{Credential, Presented};
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::record_batches::NewBatch;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::records::NewBatch;
+use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_proto::messaging::{
     CommitOffsetRequest, CommittedOffsetRequest, GetLatestRequest, StoreBatchRequest,
 };

@@ -14,7 +14,7 @@ use ledgermq_admin::calls::{AnyRequest, CALLS, Call};
 use ledgermq_admin::{AdminService, Error, ErrorKind};
 use ledgermq_common::FeatureLevel;
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_server::SERVICE_NAME;

@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use ledgermq_common::ConsumerGroupName;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::protobuf::ok;
+use ledgermq_edge::request::wire::protobuf::ok;
+use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_proto::rocketmq::{
     ClientType, HeartbeatRequest, HeartbeatResponse, NotifyClientTerminationRequest,
     NotifyClientTerminationResponse, Resource,
@@ -55,7 +54,7 @@ impl Front {
         let consumer_group = consumer_group(request.group.as_ref())?;
         self.touch_session(&context, client_type, None);
         if let Some(consumer_group) = consumer_group {
-            self.edge.consumer_heartbeat(&context, consumer_group);
+            self.edge.clients().consumer_heartbeat(&context, consumer_group);
         }
         Ok(HeartbeatResponse { status: Some(ok()) })
     }
@@ -65,7 +64,7 @@ impl Front {
         context: CallContext,
         request: NotifyClientTerminationRequest,
     ) -> Result<NotifyClientTerminationResponse, Refused> {
-        self.edge.terminate_client(&context, consumer_group(request.group.as_ref())?).await;
+        self.edge.clients().terminate_client(&context, consumer_group(request.group.as_ref())?).await;
         Ok(NotifyClientTerminationResponse { status: Some(ok()) })
     }
 }

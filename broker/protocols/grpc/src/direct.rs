@@ -7,11 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::receive::{OnOutage, Reader};
-use ledgermq_edge::response_budget::{Charge, ResponseBudget};
+use ledgermq_edge::consume::receive::{OnOutage, Reader};
+use ledgermq_edge::policy::response_budget::{Charge, ResponseBudget};
+use ledgermq_edge::request::{Arrival, CallContext, Refused};
 use ledgermq_proto::framing;
 use ledgermq_proto::rocketmq::{
     AckMessageRequest, PullMessageRequest, ReceiveMessageRequest, SendMessageRequest,
@@ -71,13 +69,14 @@ impl Call {
     }
 
     async fn send_many(mut self, encoded: Bytes, mut reply: Reply) {
-        if let Some(Transcoded { batch, ids }) = transcode(&encoded, self.context.peer, self.front.edge.now())
+        if let Some(Transcoded { batch, ids }) =
+            transcode(&encoded, self.context.peer, self.front.edge.router().now())
         {
             let outcome = {
                 let sent = pin!(async {
                     self.admit(&batch).await?;
-                    let admitted = self.front.edge.admit_send()?;
-                    self.front.edge.send_packed(&self.context, &admitted, batch).await
+                    let admitted = self.front.edge.producer().admit_send()?;
+                    self.front.edge.producer().send_packed(&self.context, &admitted, batch).await
                 });
                 reply.unless_reset(sent).await
             };

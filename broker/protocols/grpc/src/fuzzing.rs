@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::MessageType;
-use ledgermq_edge::group_call::SendRequest;
-use ledgermq_edge::protobuf::read_sent;
-use ledgermq_edge::record_batches::packing;
-use ledgermq_edge::validate::{ack_entries, attempt_id, deliver_at_ms, message_id, receipt_handle};
+use ledgermq_edge::produce::record_batches::packing;
+use ledgermq_edge::request::SendRequest;
+use ledgermq_edge::request::validate::{ack_entries, attempt_id, deliver_at_ms, message_id, receipt_handle};
+use ledgermq_edge::request::wire::protobuf::read_sent;
 use ledgermq_proto::framing::Deframer;
 use ledgermq_proto::{messaging, rocketmq};
 use prost::Message as _;

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use ledgermq_common::limits::UNARY_DEADLINE_MS_DEFAULT;
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::context::{CLIENT_ID_BYTES_MAX, CallContext, ClientLanguage, DEADLINE_MS_MAX};
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{
+    CLIENT_ID_BYTES_MAX, CallContext, ClientLanguage, Code, DEADLINE_MS_MAX, Refused,
+};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 

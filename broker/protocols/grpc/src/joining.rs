@@ -18,11 +18,10 @@ use futures_util::future::join_all;
 use ledgermq_common::limits::DEADLINE_MARGIN_MS;
 use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::{GroupId, GroupName, TopicName};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Refused, Stored};
-use ledgermq_edge::protobuf::{ok, read_sent, sent_type};
-use ledgermq_edge::send_gate::Admitted;
-use ledgermq_edge::validate::receipt_handle;
+use ledgermq_edge::policy::admission::Admitted;
+use ledgermq_edge::request::validate::receipt_handle;
+use ledgermq_edge::request::wire::protobuf::{ok, read_sent, sent_type};
+use ledgermq_edge::request::{CallContext, Code, Refused, Stored};
 use ledgermq_proto::rocketmq::{
     AckMessageRequest, AckMessageResponse, SendMessageRequest, SendMessageResponse,
 };
@@ -142,9 +141,9 @@ fn is_same_caller(a: &CallContext, b: &CallContext) -> bool {
 fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
     let first = &set.members[0];
     let topic = (set.members.len() > 1).then(|| validate::topic(first.request.messages[0].topic.as_ref()));
-    let joinable = topic
-        .and_then(Result::ok)
-        .and_then(|topic| Some((first.call.front.edge.joinable_topic(&first.call.context, &topic)?, topic)));
+    let joinable = topic.and_then(Result::ok).and_then(|topic| {
+        Some((first.call.front.edge.producer().joinable_topic(&first.call.context, &topic)?, topic))
+    });
     let Some((joinable, topic)) = joinable else {
         for Member { call, request, reply } in set.members {
             run(call.run(Request::Send(request), reply));
@@ -196,7 +195,7 @@ impl JoinedSends {
         let sent = {
             let context = CallContext { deadline, ..callers[0].0.clone() };
             let admitted: Vec<&Admitted> = callers.iter().map(|(_, admitted)| admitted).collect();
-            let sent = pin!(front.edge.send_to(&context, &admitted, &group, &topic, &messages, 0));
+            let sent = pin!(front.edge.producer().send_to(&context, &admitted, &group, &topic, &messages, 0));
             unless_all_reset(&mut replies, sent).await
         };
         let Some(sent) = sent else { return };
@@ -233,7 +232,7 @@ async fn store_alone(
 ) {
     let id = message.id.clone();
     let mut messages = Arc::new(vec![message]);
-    let sent = pin!(front.edge.send(&context, &admitted, &mut messages));
+    let sent = pin!(front.edge.producer().send(&context, &admitted, &mut messages));
     if let Some(sent) = reply.unless_reset(sent).await {
         reply.unary(&response(&context, sent.map(|mut stored| stored.swap_remove(0)), id));
     }

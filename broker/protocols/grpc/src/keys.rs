@@ -2,9 +2,8 @@
 
 use ledgermq_common::names::is_system_topic;
 use ledgermq_common::{TopicName, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::protobuf::{ok, write_shown};
+use ledgermq_edge::request::wire::protobuf::{ok, write_shown};
+use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_proto::messaging::{GetLatestRequest, GetLatestResponse};
 
 use crate::{Front, validate};
@@ -21,7 +20,7 @@ impl Front {
             Ok(topic) if rocketmq_names::check_topic(name).is_err() && !is_system_topic(name) => topic,
             _ => validate::topic(request.topic.as_ref())?,
         };
-        let (group, found) = self.edge.latest(&context, &topic, request.key).await?.unzip();
+        let (group, found) = self.edge.consumer().latest(&context, &topic, request.key).await?.unzip();
         let broker_group = group.map(|group| group.to_string()).unwrap_or_default();
         Ok(GetLatestResponse { status: Some(ok()), message: found.map(write_shown), broker_group })
     }

@@ -24,7 +24,7 @@
 //! | [`route`] | routes, assignments, and the addresses in them |
 //! | [`send`], [`receive`], [`receipts`], [`offsets`], [`clients`], [`lite`] | the other RPCs |
 //!
-//! Between protobuf and our own messages: `ledgermq_edge::protobuf`.
+//! Between protobuf and our own messages: `ledgermq_edge::request::wire::protobuf`.
 
 pub mod access;
 pub mod admin;

@@ -2,9 +2,8 @@
 //!
 //! The Python SDK's way of adding a lite topic is understood as it was meant, see [`put_together`].
 
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, LiteAction, Refused, SyncLite};
-use ledgermq_edge::protobuf::{lite_action, lite_start, ok};
+use ledgermq_edge::request::wire::protobuf::{lite_action, lite_start, ok};
+use ledgermq_edge::request::{CallContext, Code, LiteAction, Refused, SyncLite};
 use ledgermq_proto::rocketmq::{SyncLiteSubscriptionRequest, SyncLiteSubscriptionResponse};
 
 use crate::sdk_rules::SdkRules as _;
@@ -30,7 +29,7 @@ impl Front {
         })?;
         let start = lite_start(request.offset_option);
         let sync = SyncLite { consumer_group, topic, action, lite_topics, version, start };
-        self.edge.sync_lite(&context, sync).await?;
+        self.edge.consumer().sync_lite(&context, sync).await?;
         Ok(SyncLiteSubscriptionResponse { status: Some(ok()) })
     }
 }

@@ -11,14 +11,13 @@ use std::time::Duration;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
 use ledgermq_common::{QueueId, QueueOffset, ResetMark};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    Code, CommitSuperseded, OffsetQuery, OffsetUpdate, PullRequest, Pulled, Refused,
+use ledgermq_edge::consume::offsets::not_committed;
+use ledgermq_edge::consume::receive::Reader;
+use ledgermq_edge::policy::response_budget::Charge;
+use ledgermq_edge::request::wire::protobuf::{no_new_message, ok, write_shown};
+use ledgermq_edge::request::{
+    CallContext, Code, CommitSuperseded, OffsetQuery, OffsetUpdate, PullRequest, Pulled, QueueOf, Refused,
 };
-use ledgermq_edge::offsets::{QueueOf, not_committed};
-use ledgermq_edge::protobuf::{no_new_message, ok, write_shown};
-use ledgermq_edge::receive::Reader;
-use ledgermq_edge::response_budget::Charge;
 use ledgermq_proto::messaging::commit_offset_response::Superseded;
 use ledgermq_proto::messaging::{
     CommitOffsetRequest, CommitOffsetResponse, CommittedOffsetRequest, CommittedOffsetResponse,
@@ -86,7 +85,7 @@ impl Front {
             is_broadcast: false,
             reports_skips: false,
         };
-        self.edge.pull(context, group, pull, reader).await
+        self.edge.consumer().pull(context, group, pull, reader).await
     }
 
     pub(crate) async fn get_offset(
@@ -97,7 +96,7 @@ impl Front {
         let consumer_group = validate::consumer_group(request.group.as_ref())?;
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
         let (name, number) = (consumer_group.clone(), queue.queue);
-        let committed = self.edge.committed(&context, queue, consumer_group).await?;
+        let committed = self.edge.consumer().committed(&context, queue, consumer_group).await?;
         let offset = committed.offset.ok_or_else(|| {
             let message = format!("consumer group \"{name}\" has no offset in queue {number}");
             Refused::new(Code::OffsetNotFound, message)
@@ -113,7 +112,7 @@ impl Front {
         let consumer_group = validate::consumer_group(request.group.as_ref())?;
         let offset = validate::offset(request.offset)?;
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
-        self.edge.set_offset(&context, &queue, &consumer_group, offset, |_| true).await?;
+        self.edge.consumer().set_offset(&context, &queue, &consumer_group, offset, |_| true).await?;
         Ok(UpdateOffsetResponse { status: Some(ok()) })
     }
 
@@ -124,7 +123,7 @@ impl Front {
     ) -> Result<CommittedOffsetResponse, Refused> {
         let consumer_group = validate::consumer_group(request.group.as_ref())?;
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
-        let committed = self.edge.committed(&context, queue, consumer_group).await?;
+        let committed = self.edge.consumer().committed(&context, queue, consumer_group).await?;
         Ok(CommittedOffsetResponse {
             status: Some(ok()),
             offset: committed.offset.map(QueueOffset::get),
@@ -147,7 +146,7 @@ impl Front {
             known: Some(ResetMark(request.last_reset)),
             version: None,
         };
-        Ok(match self.edge.commit(&context, queue, update).await? {
+        Ok(match self.edge.consumer().commit(&context, queue, update).await? {
             None => CommitOffsetResponse { status: Some(ok()), superseded: None },
             Some(superseded) => CommitOffsetResponse {
                 status: Some(refused_status(not_committed(offset, superseded), context.language)),
@@ -179,7 +178,7 @@ impl Front {
             }
         };
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
-        let offset = signed(self.edge.offset(&context, queue, query).await?);
+        let offset = signed(self.edge.consumer().offset(&context, queue, query).await?);
         Ok(QueryOffsetResponse { status: Some(ok()), offset })
     }
 
@@ -194,7 +193,7 @@ impl Front {
             Refused::new(Code::BadRequest, format!("message_queue.id is {id}; a pull names one queue"))
         })?;
         let broker = queue.and_then(|queue| queue.broker.as_ref()).map_or("", |broker| &broker.name);
-        self.edge.queue_of(context, topic, broker, QueueId(number)).await
+        self.edge.consumer().queue_of(context, topic, broker, QueueId(number)).await
     }
 }
 

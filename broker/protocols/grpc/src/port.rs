@@ -87,7 +87,7 @@ async fn serve_connection(
 ) {
     let info = stream.info().clone();
     let (stream, flusher) = coalescing(stream);
-    let budget = Arc::new(front.edge.response_budget());
+    let budget = Arc::new(front.edge.consumer().response_budget());
     let peer = info.peer_addr;
     let calls = Calls::new(front, routes, info, Arc::clone(&budget));
     tokio::select! {

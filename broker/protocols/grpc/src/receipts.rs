@@ -9,10 +9,9 @@
 //! a message up at its first failure. Until the group's attempts are used up that means the next one, after
 //! the group's wait. The C++ SDK gives a message up by its id, without a handle.
 
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{AckEntry, ChangeInvisible, Code, GiveUp, GivenUp, Refused};
-use ledgermq_edge::protobuf::{common_status, ok};
-use ledgermq_edge::validate::{ack_entries, message_id, receipt_handle};
+use ledgermq_edge::request::validate::{ack_entries, message_id, receipt_handle};
+use ledgermq_edge::request::wire::protobuf::{common_status, ok};
+use ledgermq_edge::request::{AckEntry, CallContext, ChangeInvisible, Code, GiveUp, GivenUp, Refused};
 use ledgermq_proto::rocketmq::{
     AckMessageRequest, AckMessageResponse, AckMessageResultEntry, ChangeInvisibleDurationRequest,
     ChangeInvisibleDurationResponse, ForwardMessageToDeadLetterQueueRequest,
@@ -53,7 +52,7 @@ impl Front {
             }
             results.push(result);
         }
-        let acked = self.edge.ack(&context, &topic, &consumer_group, entries).await;
+        let acked = self.edge.consumer().ack(&context, &topic, &consumer_group, entries).await;
         for (index, (entry, acked)) in indexes.into_iter().zip(acked) {
             let result: &mut AckMessageResultEntry = &mut results[index];
             result.message_id = entry.message_id;
@@ -110,7 +109,7 @@ impl Front {
             suspend: request.suspend(),
             lite_topic: request.lite_topic.take(),
         };
-        Ok(self.edge.change_invisible(context, change).await?.encode())
+        Ok(self.edge.consumer().change_invisible(context, change).await?.encode())
     }
 
     pub(crate) async fn forward_to_dead_letter_queue(
@@ -140,7 +139,7 @@ impl Front {
             && !request.receipt_handle.is_empty();
         let attempts = u32::try_from(request.delivery_attempt).unwrap_or(0);
         Ok(is_first_failure
-            && attempts < self.edge.consumer_group(context, &consumer_group).await.max_attempts)
+            && attempts < self.edge.consumer().consumer_group(context, &consumer_group).await.max_attempts)
     }
 
     async fn try_again(
@@ -180,7 +179,7 @@ impl Front {
             lite_topic: request.lite_topic,
             rejects_stale_handle: false,
         };
-        self.edge.give_up(context, give_up).await
+        self.edge.consumer().give_up(context, give_up).await
     }
 
     /// A push consumer is refused what it would repeat for ever, and nothing is left to be done about.

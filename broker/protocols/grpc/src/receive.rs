@@ -15,13 +15,11 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Delivered, ReceiveRequest, Received, Refused};
-use ledgermq_edge::protobuf::{no_new_message, ok, timestamp, write_shown};
-use ledgermq_edge::receive::Reader;
-use ledgermq_edge::response_budget::Charge;
-use ledgermq_edge::validate::attempt_id;
+use ledgermq_edge::consume::receive::Reader;
+use ledgermq_edge::policy::response_budget::Charge;
+use ledgermq_edge::request::validate::attempt_id;
+use ledgermq_edge::request::wire::protobuf::{no_new_message, ok, timestamp, write_shown};
+use ledgermq_edge::request::{Arrival, CallContext, Delivered, ReceiveRequest, Received, Refused};
 use ledgermq_proto::BROKER_GROUP_TRAILER;
 use ledgermq_proto::rocketmq::receive_message_response::Content;
 use ledgermq_proto::rocketmq::{ReceiveMessageRequest, ReceiveMessageResponse, Status};
@@ -64,11 +62,11 @@ impl Front {
             Err(refused) => {
                 if context.language.repeats_refused_receives_at_once() {
                     let latest = context.deadline.checked_sub(margin()).unwrap_or(began);
-                    self.edge.wait_out(latest.min(began + REFUSAL_PACE)).await;
+                    self.edge.consumer().wait_out(latest.min(began + REFUSAL_PACE)).await;
                 }
                 let status = refused_status(refused, context.language);
                 (
-                    items(status, Vec::new(), self.edge.now()),
+                    items(status, Vec::new(), self.edge.router().now()),
                     HeaderMap::new(),
                     Arrival::default(),
                     Charge::default(),
@@ -103,7 +101,7 @@ impl Front {
             options: Default::default(),
         };
         let broker = queue.and_then(|queue| queue.broker.as_ref()).map_or("", |broker| &broker.name);
-        let (received, charge) = self.edge.receive(context, broker, receive, reader).await?;
+        let (received, charge) = self.edge.consumer().receive(context, broker, receive, reader).await?;
         let mut trailers = HeaderMap::new();
         if let Some(group) = self.other_broker_group(&received, broker) {
             trailers.insert(BROKER_GROUP_TRAILER, group);

@@ -16,10 +16,9 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use ledgermq_common::message::MessageType;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::protobuf::ok;
-use ledgermq_edge::topics::HostedTopic;
+use ledgermq_edge::metadata::topics::HostedTopic;
+use ledgermq_edge::request::wire::protobuf::ok;
+use ledgermq_edge::request::{CallContext, Code, Refused};
 use ledgermq_proto::rocketmq::{
     Address, AddressScheme, Assignment, Broker, Endpoints, MessageQueue, Permission, QueryAssignmentRequest,
     QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse, Resource,
@@ -120,7 +119,7 @@ impl Front {
         request: QueryRouteRequest,
     ) -> Result<QueryRouteResponse, Refused> {
         let topic = validate::topic(request.topic.as_ref())?;
-        let hosted = self.edge.locate_or_expect(&context, &topic).await?;
+        let hosted = self.edge.metadata().locate_or_expect(&context, &topic).await?;
         let endpoints = self.endpoints_for(&context, request.endpoints.as_ref());
         let message_queues = hosted
             .iter()
@@ -147,14 +146,14 @@ impl Front {
     ) -> Result<QueryAssignmentResponse, Refused> {
         let topic = validate::topic(request.topic.as_ref())?;
         let consumer_group = validate::consumer_group(request.group.as_ref())?;
-        let mut hosted = self.edge.locate_or_expect(&context, &topic).await?;
+        let mut hosted = self.edge.metadata().locate_or_expect(&context, &topic).await?;
         hosted.retain(|hosted| hosted.description.readable_queues() > 0);
         if hosted.is_empty() {
             let why = format!("topic {topic} has no readable queue; see `ledgermq admin topic show`");
             return Err(Refused::new(Code::Forbidden, why));
         }
         let endpoints = self.endpoints_for(&context, request.endpoints.as_ref());
-        let in_order = self.edge.consumer_group(&context, &consumer_group).await.fifo;
+        let in_order = self.edge.consumer().consumer_group(&context, &consumer_group).await.fifo;
         // Every member of the consumer group gets the same full list: leases share the messages out,
         // not assignments. Groups with order get every queue, because SDKs work through what one
         // assignment brings one message after the other.

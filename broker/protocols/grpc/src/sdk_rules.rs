@@ -23,8 +23,8 @@
 //! | Java, Node, C# | calls a code it does not know "unsupported" | BAD_REQUEST |
 
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
-use ledgermq_edge::context::ClientLanguage::{self, DotNet, Go, Java, Node, Python, Rust};
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::ClientLanguage::{self, DotNet, Go, Java, Node, Python, Rust};
+use ledgermq_edge::request::Code;
 
 /// Properties, names and digests of a message beside its body.
 const ENVELOPE_BYTES_MAX: usize = 64 * 1024;

@@ -6,12 +6,11 @@ use ledgermq_common::TopicName;
 use ledgermq_common::limits::SEND_BATCH_MESSAGES_MAX;
 use ledgermq_common::message::Message;
 use ledgermq_common::transaction_id::TransactionId;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Refused, Stored, StoredAs};
-use ledgermq_edge::protobuf::{ok, read_sent, send_result};
-use ledgermq_edge::send_gate::Admitted;
-use ledgermq_edge::transactions::{Decision, DecisionSource, EndTransaction};
-use ledgermq_edge::validate::Invalid;
+use ledgermq_edge::policy::admission::Admitted;
+use ledgermq_edge::request::transactions::{Decision, DecisionSource, EndTransaction};
+use ledgermq_edge::request::validate::Invalid;
+use ledgermq_edge::request::wire::protobuf::{ok, read_sent, send_result};
+use ledgermq_edge::request::{CallContext, Refused, Stored, StoredAs};
 use ledgermq_proto::messaging::{StoreBatchRequest, StoreBatchResponse, StoredPlace};
 use ledgermq_proto::rocketmq::{
     self as pb, EndTransactionRequest, EndTransactionResponse, RecallMessageRequest, RecallMessageResponse,
@@ -39,7 +38,7 @@ impl Front {
         let messages = request.messages.into_iter();
         let messages = messages.map(|message| read_sent(message, topic.clone(), context.peer));
         let mut messages: Arc<Vec<Message>> = Arc::new(messages.collect());
-        let stored = self.edge.send(context, &admitted, &mut messages).await;
+        let stored = self.edge.producer().send(context, &admitted, &mut messages).await;
         let ids = Arc::unwrap_or_clone(messages).into_iter().map(|message| message.id);
         match stored {
             Ok(stored) => {
@@ -52,8 +51,8 @@ impl Front {
 
     /// Too many sends are refused before their messages are looked at.
     pub(crate) fn admit(&self, messages: &[pb::Message]) -> Result<(Admitted, TopicName), Refused> {
-        let admitted = self.edge.admit_send()?;
-        Ok((admitted, validate::messages(messages, self.edge.now().get())?))
+        let admitted = self.edge.producer().admit_send()?;
+        Ok((admitted, validate::messages(messages, self.edge.router().now().get())?))
     }
 
     pub(crate) async fn store_batch(
@@ -61,15 +60,16 @@ impl Front {
         context: CallContext,
         request: StoreBatchRequest,
     ) -> Result<StoreBatchResponse, Refused> {
-        let admitted = self.edge.admit_send()?;
-        let topics = validate::batch(&request.messages, self.edge.now().get())?;
+        let admitted = self.edge.producer().admit_send()?;
+        let topics = validate::batch(&request.messages, self.edge.router().now().get())?;
         let read = |message: pb::Message| {
             let name = message.topic.as_ref().map_or("", |topic| topic.name.as_str());
             let topic = topics.iter().find(|topic| topic.as_str() == name).expect("a topic of the batch");
             read_sent(message, topic.clone(), context.peer)
         };
         let messages = request.messages.into_iter().map(read).collect();
-        let batch = self.edge.store_batch(&context, &admitted, messages, &request.broker_group).await?;
+        let batch =
+            self.edge.producer().store_batch(&context, &admitted, messages, &request.broker_group).await?;
         let messages = Arc::unwrap_or_clone(batch.messages).into_iter();
         let places = messages.zip(batch.stored).map(|(message, stored)| {
             let mut place = StoredPlace {
@@ -96,7 +96,7 @@ impl Front {
         request: RecallMessageRequest,
     ) -> Result<RecallMessageResponse, Refused> {
         let topic = validate::topic(request.topic.as_ref())?;
-        let message_id = self.edge.recall(&context, topic, &request.recall_handle).await?;
+        let message_id = self.edge.producer().recall(&context, topic, &request.recall_handle).await?;
         Ok(RecallMessageResponse { status: Some(ok()), message_id })
     }
 
@@ -119,7 +119,10 @@ impl Front {
                 DecisionSource::Producer
             }
         };
-        self.edge.end_transaction(&context, EndTransaction { id, topic, decision, source }).await?;
+        self.edge
+            .producer()
+            .end_transaction(&context, EndTransaction { id, topic, decision, source })
+            .await?;
         Ok(EndTransactionResponse { status: Some(ok()) })
     }
 }

@@ -7,8 +7,7 @@ use std::pin::Pin;
 
 use async_trait::async_trait;
 use futures_util::Stream;
-use ledgermq_edge::context::{CallContext, ClientLanguage, Connection};
-use ledgermq_edge::group_call::Refused;
+use ledgermq_edge::request::{CallContext, ClientLanguage, Connection, Refused};
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::messaging::batch_server::Batch;
 use ledgermq_proto::messaging::keys_server::Keys;

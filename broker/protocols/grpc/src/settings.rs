@@ -29,13 +29,12 @@ use futures_util::{Stream, StreamExt as _};
 use ledgermq_common::limits::{LITE_TOPIC_BYTES_MAX, LONG_POLLING_MS_MAX, RECEIVE_BATCH_MESSAGES_MAX};
 use ledgermq_common::remoting_fields::system_property;
 use ledgermq_common::{ConsumerGroupName, TopicName};
-use ledgermq_edge::context::{CallContext, ClientLanguage};
-use ledgermq_edge::group_call::{Code, ConsumerGroupDescription, Filter, Refused};
-use ledgermq_edge::protobuf::{ok, write_shown};
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::request::transactions::CHECKS_PER_ANSWER_MAX;
+use ledgermq_edge::request::validate::Invalid;
+use ledgermq_edge::request::wire::protobuf::{ok, write_shown};
+use ledgermq_edge::request::{CallContext, ClientLanguage, Code, ConsumerGroupDescription, Filter, Refused};
 use ledgermq_edge::sessions::{Channel, Event, Role, Sink};
-use ledgermq_edge::transactions::CHECKS_PER_ANSWER_MAX;
-use ledgermq_edge::users::Guard;
-use ledgermq_edge::validate::Invalid;
 use ledgermq_proto::rocketmq::retry_policy::Strategy;
 use ledgermq_proto::rocketmq::settings::PubSub;
 use ledgermq_proto::rocketmq::telemetry_command::Command;
@@ -76,7 +75,7 @@ impl Front {
         let (replies, queued) = mpsc::channel(REPLIES_QUEUED_MAX);
         let front = self.clone();
         tokio::spawn(async move {
-            let stopping = front.edge.stopping().clone();
+            let stopping = front.edge.router().stopping().clone();
             tokio::select! {
                 () = front.serve_telemetry(context.clone(), commands, &replies) => {}
                 // The client opens another stream, with the credential that it has now.
@@ -127,6 +126,7 @@ impl Front {
                     let channel = channel.get_or_insert_with(|| {
                         let (replies, guard) = (replies.clone(), Arc::clone(self.edge.guard()));
                         self.edge
+                            .clients()
                             .open_channel(&context, Telemetry { replies, guard, context: context.clone() })
                     });
                     if let Some(PubSub::Publishing(publishing)) = &settings.pub_sub {
@@ -194,10 +194,10 @@ impl Front {
                 self.touch_session(context, client_type, asked);
                 let entries = &subscription.subscriptions;
                 let (mut description, ()) = tokio::join!(
-                    self.edge.consumer_group(context, &group),
+                    self.edge.consumer().consumer_group(context, &group),
                     self.announce(context, client_type, &group, entries),
                 );
-                self.edge.track_consumer(context, &group);
+                self.edge.clients().track_consumer(context, &group);
                 description.fifo |= client_type == ClientType::LitePushConsumer;
                 let in_order = description.fifo && is_push(client_type);
                 let one_by_one = in_order && context.language.overtakes_failed_messages();
@@ -246,7 +246,7 @@ impl Front {
             .collect();
         // The Rust SDK 5.0.0 names its topics only when it receives.
         if !subscriptions.is_empty() {
-            self.edge.subscribe(context, consumer_group, subscriptions).await;
+            self.edge.consumer().subscribe(context, consumer_group, subscriptions).await;
         }
     }
 }

@@ -1,7 +1,6 @@
 //! What a client reads of a refusal: the code its SDK knows, and why.
 
-use ledgermq_edge::context::ClientLanguage;
-use ledgermq_edge::group_call::Refused;
+use ledgermq_edge::request::{ClientLanguage, Refused};
 use ledgermq_proto::rocketmq::Status;
 
 use crate::sdk_rules::SdkRules as _;

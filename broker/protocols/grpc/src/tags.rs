@@ -16,8 +16,8 @@
 use std::collections::BTreeSet;
 
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::group_call::Filter;
-use ledgermq_edge::validate::{Invalid, filter_length, sql_filter, tag_filter};
+use ledgermq_edge::request::Filter;
+use ledgermq_edge::request::validate::{Invalid, filter_length, sql_filter, tag_filter};
 
 /// The tag as it is stored and compared; `None` where nothing is left of it.
 fn tag(text: &str) -> Option<&str> {
@@ -86,7 +86,7 @@ fn is_condition(part: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ledgermq_edge::validate::{FILTER_EXPRESSION_BYTES_MAX, FILTER_TAGS_MAX};
+    use ledgermq_edge::request::validate::{FILTER_EXPRESSION_BYTES_MAX, FILTER_TAGS_MAX};
 
     use super::*;
 

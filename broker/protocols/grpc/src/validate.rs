@@ -16,13 +16,13 @@ use ledgermq_common::names::{NameError, TRACE_TOPIC, excerpt};
 use ledgermq_common::remoting_fields::is_reserved;
 use ledgermq_common::times::length_of;
 use ledgermq_common::{ConsumerGroupName, QueueOffset, TopicName, rocketmq_names};
-use ledgermq_edge::group_call::{Code, Filter, Refused};
-use ledgermq_edge::protobuf::{DELAY_LEVEL_PROPERTY, delay_level, sent_type};
-use ledgermq_edge::record_batches::PlainMessage;
-use ledgermq_edge::validate::{
+use ledgermq_edge::produce::record_batches::PlainMessage;
+use ledgermq_edge::request::validate::{
     AUTO_RENEW_LEASE_MS, DELIVERY_DELAY_MS_DEFAULT, DELIVERY_DELAY_MS_MAX, Invalid, has_control, lite_topic,
     message_id, sql_filter,
 };
+use ledgermq_edge::request::wire::protobuf::{DELAY_LEVEL_PROPERTY, delay_level, sent_type};
+use ledgermq_edge::request::{Code, Filter, Refused};
 use ledgermq_proto::rocketmq::offset_option::OffsetType;
 use ledgermq_proto::rocketmq::{
     self as pb, FilterExpression, FilterType, Message, OffsetOption, Resource, SystemProperties,

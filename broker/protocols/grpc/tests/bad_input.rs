@@ -6,7 +6,7 @@ mod support;
 use std::time::{Duration, Instant};
 
 use ledgermq_common::{GroupId, QueueId, QueueOffset, ReceiptHandle};
-use ledgermq_edge::group_call::GroupRequest;
+use ledgermq_edge::request::GroupRequest;
 use ledgermq_proto::messaging::StoreBatchRequest;
 use ledgermq_proto::rocketmq::{self as rmq, Code, FilterType, MessageType};
 use support::*;

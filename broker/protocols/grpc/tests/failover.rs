@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ledgermq_common::message::MessageType;
-use ledgermq_edge::group_call::GroupRequest;
+use ledgermq_edge::request::GroupRequest;
 use ledgermq_proto::rocketmq::{self as rmq, Code};
 use support::*;
 
@@ -376,7 +376,7 @@ async fn a_stopping_node_does_not_delay_the_error_that_ends_a_poll() {
     let polling = tokio::spawn(async move { collect(&mut consumer, poll).await });
     let mut polls = cluster.node(1).member.polls.subscribe();
     polls.wait_for(|&polls| polls == 1).await.expect("the poll reaches the leader");
-    cluster.node(1).edge.end_polls();
+    cluster.node(1).edge.router().end_polls();
     let (status, _) = polling.await.expect("task");
     assert_eq!(status.code(), Code::InternalServerError);
     assert!(began.elapsed() < Duration::from_millis(900), "{:?}", began.elapsed());

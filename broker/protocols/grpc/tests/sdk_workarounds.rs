@@ -7,7 +7,7 @@ mod support;
 use std::time::{Duration, Instant};
 
 use ledgermq_common::{GroupId, QueueId, QueueOffset, ReceiptHandle};
-use ledgermq_edge::group_call::{ConsumerGroupDescription, GroupRequest};
+use ledgermq_edge::request::{ConsumerGroupDescription, GroupRequest};
 use ledgermq_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use ledgermq_proto::rocketmq::settings::PubSub;
 use ledgermq_proto::rocketmq::telemetry_command::Command;

@@ -4,7 +4,7 @@ mod support;
 
 use std::time::Duration;
 
-use ledgermq_edge::group_call::ConsumerGroupDescription;
+use ledgermq_edge::request::ConsumerGroupDescription;
 use ledgermq_proto::rocketmq::retry_policy::Strategy;
 use ledgermq_proto::rocketmq::settings::PubSub;
 use ledgermq_proto::rocketmq::telemetry_command::Command;
@@ -205,6 +205,6 @@ async fn a_stopping_node_ends_its_streams_with_ok() {
         .expect("a stream")
         .into_inner();
     replies.message().await.expect("item").expect("settings");
-    cluster.node(1).edge.stop();
+    cluster.node(1).edge.router().stop();
     assert!(replies.message().await.expect("OK trailers").is_none());
 }

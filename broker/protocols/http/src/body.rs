@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 use ledgermq_listener::{RequestMemory, Reservation};
 use tokio::time::{Instant, timeout_at};
 

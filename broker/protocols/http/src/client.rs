@@ -10,8 +10,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ledgermq_access::credential::of_basic;
 use ledgermq_access::{Credential, Password, Presented, Token};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::context::{Asker, CallContext, DEADLINE_MS_MAX};
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::{Asker, CallContext, Code, DEADLINE_MS_MAX};
 use tokio::time::Instant;
 
 use crate::connection::Connection;
@@ -123,7 +122,7 @@ impl Client {
         let presented = match &self.secret {
             Secret::None => Ok(None),
             Secret::Basic(authorization) => of_basic(authorization).unwrap_or(Ok(None)),
-            Secret::Token(token) => Token::parse(token, web.edge().now().get() / 1_000)
+            Secret::Token(token) => Token::parse(token, web.edge().router().now().get() / 1_000)
                 .map(|token| Some(Credential::Token(token))),
         };
         self.verify(web, presented).await
@@ -229,7 +228,7 @@ impl Web {
         }
         let principal = principal
             .ok_or_else(|| unauthenticated("the user is unknown or disabled, or the secret key is wrong"))?;
-        let expires_s = self.edge().now().get() / 1_000 + self.0.config.token_lifetime.as_secs();
+        let expires_s = self.edge().router().now().get() / 1_000 + self.0.config.token_lifetime.as_secs();
         match guard.issue_token(principal, expires_s) {
             Some(token) => Ok(IssuedToken { token, expires_at_ms: expires_s * 1_000 }),
             None => Err(Problem::of(Code::HaNotAvailable, "the users changed during the request; retry")),

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::response_budget::ResponseBudget;
+use ledgermq_edge::policy::response_budget::ResponseBudget;
+use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_edge::sessions::{Channel, Event, Sink};
 use ledgermq_listener::ClientConnectInfo;
 use parking_lot::Mutex;
@@ -72,7 +71,7 @@ impl Connection {
             return edge.sessions().touch(context);
         }
         sessions.truncate(SESSIONS_MAX - 1);
-        sessions.push_front((context.client_id.clone(), edge.open_channel(context, NoEvents)));
+        sessions.push_front((context.client_id.clone(), edge.clients().open_channel(context, NoEvents)));
     }
 
     /// Counts the bytes against the response budget until they are written.

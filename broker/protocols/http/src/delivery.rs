@@ -8,8 +8,8 @@ use ledgermq_common::GroupName;
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 use ledgermq_common::message::BodyEncoding;
 use ledgermq_common::remoting_fields::RemotingFields;
-use ledgermq_edge::group_call::Delivered;
-use ledgermq_edge::response_budget::CONNECTION_BYTES_MAX;
+use ledgermq_edge::policy::response_budget::CONNECTION_BYTES_MAX;
+use ledgermq_edge::request::Delivered;
 
 use crate::schema::response;
 

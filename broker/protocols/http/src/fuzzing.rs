@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use ledgermq_access::{Source, Token};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::Message;
-use ledgermq_edge::validate;
+use ledgermq_edge::request::validate;
 
 use crate::message::Sender;
 use crate::schema::Described as _;

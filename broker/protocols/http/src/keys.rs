@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use ledgermq_common::message::Message;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::group_call::Code;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{Arrival, Code};
 
 use crate::delivery::{self, Presenter};
 use crate::message::{readable_topic_name, topic_name};
@@ -47,7 +46,7 @@ pub(crate) async fn latest(
 ) -> Result<Charged<delivery::Message>, Problem> {
     call.authorize(Intent::BrowseTopic(call.path("topic")))?;
     let (topic, key) = (readable_topic_name(call.path("topic"))?, Bytes::from(parameters.key()?));
-    let Some((group, found)) = call.web.edge().latest(&call.context, &topic, key).await? else {
+    let Some((group, found)) = call.web.edge().consumer().latest(&call.context, &topic, key).await? else {
         let detail = format!("topic \"{topic}\" has no message with this key, or the key was deleted");
         return Err(Problem::of(Code::MessageNotFound, detail));
     };

@@ -55,7 +55,7 @@ use std::time::Duration;
 use ledgermq_access::Source;
 use ledgermq_admin::AdminService;
 use ledgermq_edge::Edge;
-use ledgermq_edge::quotas::Quotas;
+use ledgermq_edge::policy::quotas::Quotas;
 
 pub use self::client::Client;
 pub use self::counters::Counters;

@@ -16,8 +16,8 @@ use ledgermq_common::message::{Message, MessageProperties, MessageType};
 use ledgermq_common::names::{NameError, TRACE_TOPIC, excerpt, is_system_topic};
 use ledgermq_common::remoting_fields::is_reserved;
 use ledgermq_common::{TopicName, rocketmq_names, times};
-use ledgermq_edge::group_call::Code;
-use ledgermq_edge::validate::{self, DELIVERY_DELAY_MS_MAX, Invalid, has_control};
+use ledgermq_edge::request::Code;
+use ledgermq_edge::request::validate::{self, DELIVERY_DELAY_MS_MAX, Invalid, has_control};
 
 use crate::Problem;
 use crate::parameters::{bounded_list, bounded_map, within};

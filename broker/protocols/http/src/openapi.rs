@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use axum::response::{IntoResponse as _, Response};
 use http::Method;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 use serde_json::{Map, Value, json};
 
 use crate::operation::{Description, JSON, Operation, OperationId, Payload, json_content, json_response};

@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 
 use crate::{Problem, WebConfig};
 

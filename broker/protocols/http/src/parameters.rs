@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 
 use http::{HeaderMap, header};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 use percent_encoding::percent_decode;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};

@@ -66,7 +66,7 @@ impl Web {
 
 async fn serve_connection(site: Arc<Site>, stream: ClientStream, leaving: CancellationToken) {
     let _open = site.web.0.counters.connections.increment();
-    let connection = Connection::new(stream.info().clone(), site.web.edge().response_budget());
+    let connection = Connection::new(stream.info().clone(), site.web.edge().consumer().response_budget());
     let requests = Requests { site, connection: Arc::clone(&connection) };
     let served: BoxFuture<'_, ()> = if stream.is_http2() {
         Box::pin(serve_http2(stream, requests, leaving))

@@ -8,9 +8,8 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use ledgermq_admin::ErrorKind;
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::validate::Invalid;
+use ledgermq_edge::request::validate::Invalid;
+use ledgermq_edge::request::{CallFailed, Code, Refused};
 
 use crate::operation::to_json;
 use crate::receipts::HandleResult;
@@ -147,7 +146,8 @@ impl From<Refused> for Problem {
         if refused.code == Code::InternalServerError && refused == CallFailed::Stopping.into() {
             return Self::stopping();
         }
-        let (quota, wait) = refused.throttled().map(|by| (by.rule.into(), by.retry_after)).unzip();
+        let (quota, wait) =
+            refused.throttled.as_ref().map(|by| (by.rule.as_str().into(), by.retry_after)).unzip();
         let wait = wait.or(refused.is_disk_full().then_some(RETRY_AFTER_DISK_FULL));
         let problem = Self::of(refused.code, refused.message);
         Self { retry_after: wait.or(problem.retry_after), quota, ..problem }

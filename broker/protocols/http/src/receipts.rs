@@ -9,9 +9,9 @@ use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use ledgermq_common::limits::{ACK_ENTRIES_MAX, INVISIBLE_DURATION_MS_MAX};
 use ledgermq_common::{ConsumerGroupName, ReceiptHandle, TopicName};
-use ledgermq_edge::group_call::{AckEntry, ChangeInvisible, Code, GiveUp, GivenUp};
-use ledgermq_edge::users::Intent;
-use ledgermq_edge::validate::receipt_handle;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::validate::receipt_handle;
+use ledgermq_edge::request::{AckEntry, ChangeInvisible, Code, GiveUp, GivenUp};
 
 use crate::Problem;
 use crate::operation::{Call, Json};
@@ -104,7 +104,7 @@ impl<'c> Receipts<'c> {
         let (topic, consumer_group) = (self.topic.clone(), self.group.clone());
         let change =
             ChangeInvisible { topic, consumer_group, handle, invisible_ms, suspend: false, lite_topic: None };
-        Ok(self.call.web.edge().change_invisible(&self.call.context, change).await?)
+        Ok(self.call.web.edge().consumer().change_invisible(&self.call.context, change).await?)
     }
 
     /// Tells the streams of this node which deliveries have ended, or for how long they were extended.
@@ -160,8 +160,13 @@ pub(crate) async fn ack(call: Call, request: Handles) -> Result<Json<HandleResul
     let entry =
         |handle: &ReceiptHandle| AckEntry { handle: *handle, message_id: String::new(), lite_topic: None };
     let entries = receipts.handles.iter().flatten().map(entry).collect();
-    let mut acked =
-        call.web.edge().ack(&call.context, &receipts.topic, &receipts.group, entries).await.into_iter();
+    let mut acked = call
+        .web
+        .edge()
+        .consumer()
+        .ack(&call.context, &receipts.topic, &receipts.group, entries)
+        .await
+        .into_iter();
     let outcomes = receipts.handles.iter().map(|handle| {
         handle.clone()?;
         acked.next().expect("the edge returns a result for each entry").1?;
@@ -200,7 +205,7 @@ pub(crate) async fn dead_letter(call: Call, request: Handles) -> Result<Json<Han
             lite_topic: None,
             rejects_stale_handle: true,
         };
-        receipts.call.web.edge().give_up(&receipts.call.context, give_up).await?;
+        receipts.call.web.edge().consumer().give_up(&receipts.call.context, give_up).await?;
         Ok(None)
     };
     let outcomes = receipts.each(give_up).await;

@@ -8,14 +8,13 @@ use ledgermq_common::limits::{
     RECEIVE_BATCH_MESSAGES_MAX,
 };
 use ledgermq_common::{ConsumerGroupName, TopicName, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::edge::answer_by;
-use ledgermq_edge::group_call::{
-    Code, Delivered, Filter, LiteAction, LiteStart, ReceiveRequest, Received, SyncLite,
+use ledgermq_edge::consume::receive::{OnOutage, Reader};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::validate::{self, Invalid};
+use ledgermq_edge::request::{
+    CallContext, Code, Delivered, Filter, LiteAction, LiteStart, ReceiveRequest, Received, SyncLite,
+    answer_by,
 };
-use ledgermq_edge::receive::{OnOutage, Reader};
-use ledgermq_edge::users::Intent;
-use ledgermq_edge::validate::{self, Invalid};
 use tokio::time::Instant;
 
 use crate::Problem;
@@ -148,13 +147,13 @@ impl Subscription {
                 options: Default::default(),
             };
             let reader = Reader { budget: &call.client.connection.budget, on_outage: OnOutage::Error };
-            let problem = match edge.receive(&context, "", request, reader).await {
+            let problem = match edge.consumer().receive(&context, "", request, reader).await {
                 // The JSON is charged instead, which may be much larger.
                 Ok((received, _charge)) => return Ok(received),
                 Err(refused) => Problem::from(refused),
             };
             let has_time = Instant::now() + ATTEMPT_TIME_MIN < answer_by(&context);
-            if !problem.is_outage() || !has_time || edge.stopping().is_cancelled() {
+            if !problem.is_outage() || !has_time || edge.router().stopping().is_cancelled() {
                 return Err(problem);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -165,8 +164,11 @@ impl Subscription {
     async fn subscribe_to_lite_topics(&self, call: &Call, context: &CallContext) -> Result<(), Problem> {
         let edge = call.web.edge();
         if self.lite_topics.is_empty() {
-            let is_lite =
-                edge.locate(context, &self.topic).await.is_ok_and(|hosted| crate::tail::is_lite(&hosted));
+            let is_lite = edge
+                .metadata()
+                .locate(context, &self.topic)
+                .await
+                .is_ok_and(|hosted| crate::tail::is_lite(&hosted));
             let detail =
                 || format!("lite_topics is required, because topic \"{}\" has the type LITE", self.topic);
             return if is_lite { Err(Problem::of(Code::IllegalLiteTopic, detail())) } else { Ok(()) };
@@ -179,7 +181,7 @@ impl Subscription {
             version: 0,
             start: LiteStart::Min,
         };
-        Ok(edge.sync_lite(context, sync).await?)
+        Ok(edge.consumer().sync_lite(context, sync).await?)
     }
 }
 

@@ -7,7 +7,7 @@ use axum::routing::{MethodFilter, get, on};
 use axum::{Extension, Router};
 use http::{Method, Uri};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 
 use crate::operation::{Operation, Payload};
 use crate::{

@@ -9,10 +9,9 @@ use http::HeaderMap;
 use ledgermq_common::limits::{BATCH_TOPICS_MAX, COMMAND_BYTES_MAX, SEND_BATCH_MESSAGES_MAX};
 use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Refused, Stored, StoredAs};
-use ledgermq_edge::users::Intent;
-use ledgermq_edge::validate::Invalid;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::validate::Invalid;
+use ledgermq_edge::request::{CallContext, Code, Refused, Stored, StoredAs};
 
 use crate::message::{Sender, check_text, properties_bytes, topic_name};
 use crate::operation::{Call, Json};
@@ -119,13 +118,13 @@ impl Web {
         recall_handle: &str,
     ) -> Result<String, Problem> {
         self.edge().guard().authorize(context, [Intent::Produce(topic)])?;
-        Ok(self.edge().recall(context, topic_name(topic)?, recall_handle).await?)
+        Ok(self.edge().producer().recall(context, topic_name(topic)?, recall_handle).await?)
     }
 
     /// The trace context is not a property, because a retry with another one must still count as a duplicate.
     pub(crate) fn sender(&self, context: &CallContext, headers: &HeaderMap) -> Result<Sender, Problem> {
         Ok(Sender {
-            now: self.edge().now(),
+            now: self.edge().router().now(),
             host: context.peer.map(|peer| peer.to_string()).unwrap_or_default(),
             trace_context: header_text(headers, "traceparent")?
                 .filter(|text| !text.is_empty())
@@ -157,17 +156,21 @@ impl Web {
     ) -> Result<Vec<SendResult>, Refused> {
         let mut messages = Arc::new(messages);
         if may_be_retry
-            && let Some(stored) = self.edge().stored_elsewhere(context, &messages, as_batch).await?
+            && let Some(stored) =
+                self.edge().producer().stored_elsewhere(context, &messages, as_batch).await?
         {
             return Ok(results(&messages, stored));
         }
-        let admitted = self.edge().admit_send()?;
+        let admitted = self.edge().producer().admit_send()?;
         let (messages, stored) = if as_batch {
-            let batch =
-                self.edge().store_batch(context, &admitted, Arc::unwrap_or_clone(messages), "").await?;
+            let batch = self
+                .edge()
+                .producer()
+                .store_batch(context, &admitted, Arc::unwrap_or_clone(messages), "")
+                .await?;
             (batch.messages, batch.stored)
         } else {
-            let stored = self.edge().send(context, &admitted, &mut messages).await?;
+            let stored = self.edge().producer().send(context, &admitted, &mut messages).await?;
             (messages, stored)
         };
         Ok(results(&messages, stored))

@@ -16,7 +16,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use http_body::Body as _;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 use ledgermq_listener::RequestMemory;
 use tower::ServiceExt as _;
 

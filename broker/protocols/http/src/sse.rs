@@ -11,8 +11,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::{Arrival, Code};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -95,7 +94,7 @@ impl EventStream {
             ));
         }
         let (sender, writes) = mpsc::channel(1);
-        let stopping = call.web.edge().stopping().clone();
+        let stopping = call.web.edge().router().stopping().clone();
         let writer = Writer { connection: Arc::clone(&call.client.connection), writes: sender.clone() };
         let produced = produce(call, writer);
         let producer = tokio::spawn(async move {

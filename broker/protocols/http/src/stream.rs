@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ledgermq_common::ReceiptHandle;
 use ledgermq_common::limits::{LONG_POLLING_MS_MAX, RECEIVE_BATCH_MESSAGES_MAX};
-use ledgermq_edge::consumption::FindDelivery;
-use ledgermq_edge::group_call::{Code, Received};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::consumption::FindDelivery;
+use ledgermq_edge::request::{Code, Received};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Problem;
@@ -123,6 +123,6 @@ async fn if_ended(call: &Call, subscription: &Subscription, handle: ReceiptHandl
         offset: handle.offset,
         mark: handle.mark(),
     };
-    let current = edge.find_delivery(&group, &call.context, find).await.ok()?;
+    let current = edge.consumer().find_delivery(&group, &call.context, find).await.ok()?;
     (current.delivery_epoch != handle.delivery_epoch).then_some(handle)
 }

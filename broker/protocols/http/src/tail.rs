@@ -26,18 +26,18 @@ use ledgermq_common::limits::RECEIVE_BATCH_MESSAGES_MAX;
 use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, QueueId, Term, TopicName, features, times};
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::codes::{CallFailed, topic_not_found};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Delivered, Filter, GroupRequest, GroupResponse, OffsetQuery, Refused};
-use ledgermq_edge::offsets::QueueOf;
-use ledgermq_edge::quotas::{Consumer, Grant};
-use ledgermq_edge::record_batches::{Seek, SeekTarget};
-use ledgermq_edge::response_budget::bytes_of;
-use ledgermq_edge::topics::HostedTopic;
-use ledgermq_edge::users::Intent;
-use ledgermq_edge::validate::Invalid;
-use ledgermq_edge::{Edge, found};
+use ledgermq_edge::Edge;
+use ledgermq_edge::metadata::topics::HostedTopic;
+use ledgermq_edge::policy::quotas::{Consumer, Grant};
+use ledgermq_edge::policy::response_budget::bytes_of;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::records::{Seek, SeekTarget};
+use ledgermq_edge::request::validate::Invalid;
+use ledgermq_edge::request::wire::found;
+use ledgermq_edge::request::{
+    Arrival, CallContext, CallFailed, Code, Delivered, Filter, GroupRequest, GroupResponse, OffsetQuery,
+    QueueOf, Refused, topic_not_found,
+};
 use ledgermq_filter::Properties;
 use ledgermq_proto::admin::find_messages::{By, Position};
 use ledgermq_proto::admin::{
@@ -175,7 +175,7 @@ pub(crate) async fn tail(call: Call, parameters: TailParameters) -> Result<Event
     call.authorize(Intent::BrowseTopic(call.path("topic")))?;
     let (edge, topic) = (call.web.edge(), TopicName::parse(call.path("topic")).map_err(Invalid::Topic)?);
     let filter = crate::receive::filter(&tags, sql.as_deref())?;
-    if is_lite(&edge.locate_or_expect(&call.context, &topic).await?) {
+    if is_lite(&edge.metadata().locate_or_expect(&call.context, &topic).await?) {
         let detail =
             format!("topic \"{topic}\" has the type LITE; read it with receive or stream, and lite_topics");
         return Err(Problem::of(Code::IllegalLiteTopic, detail));
@@ -213,7 +213,7 @@ pub(crate) async fn tail(call: Call, parameters: TailParameters) -> Result<Event
             let offset = match from.as_deref().unwrap_or("end") {
                 "end" => range.end,
                 "beginning" => range.start,
-                time => offset_at(&call, &tail.topic, &queue, moment(time, edge.now())?).await?,
+                time => offset_at(&call, &tail.topic, &queue, moment(time, edge.router().now())?).await?,
             };
             tail.positions.offsets.insert(queue, offset);
         }
@@ -233,7 +233,7 @@ async fn offset_at(
     at: UnixMillis,
 ) -> Result<u64, Problem> {
     let queue = QueueOf { topic: topic.clone(), group: group.clone(), queue: QueueId(*queue) };
-    Ok(call.web.edge().offset(&call.context, queue, OffsetQuery::At(at)).await?.get())
+    Ok(call.web.edge().consumer().offset(&call.context, queue, OffsetQuery::At(at)).await?.get())
 }
 
 fn has_no_queue(ranges: &Ranges) -> bool {
@@ -243,7 +243,7 @@ fn has_no_queue(ranges: &Ranges) -> bool {
 async fn poll(edge: &Edge, context: &CallContext, topic: &TopicName) -> Result<Ranges, Problem> {
     let request = &GroupRequest::ShowTopic(topic.clone());
     let of_group = |group: GroupName| async move {
-        let queues = match edge.call(&group, context, request).await {
+        let queues = match edge.router().call(&group, context, request).await {
             Ok(GroupResponse::ShowTopic(shown)) => Ok(Part {
                 queues: shown.queues.iter().map(|of| of.min_offset..of.max_offset).collect(),
                 created_ms: shown.topic.map(|topic| topic.created_ms),
@@ -255,7 +255,7 @@ async fn poll(edge: &Edge, context: &CallContext, topic: &TopicName) -> Result<R
         };
         (group, queues)
     };
-    let groups: Vec<GroupName> = edge.cluster(context).await?.groups.keys().cloned().collect();
+    let groups: Vec<GroupName> = edge.router().cluster(context).await?.groups.keys().cloned().collect();
     Ok(join_all(groups.into_iter().map(of_group)).await.into_iter().collect())
 }
 
@@ -314,12 +314,12 @@ impl Tail {
     async fn follow_histories(&mut self, call: &Call, queues: &[(Queue, Range<u64>)]) -> Result<(), Problem> {
         let edge = call.web.edge();
         for group in BTreeSet::from_iter(queues.iter().map(|((group, _), _)| group)) {
-            let term = edge.leaders().get(group).term;
+            let term = edge.router().leaders().get(group).term;
             if self.compared.get(group) == Some(&term) {
                 continue;
             }
             let context = CallContext::internal(POLL_TIMEOUT);
-            if edge.all_know(&context, group, features::HISTORIES).await? {
+            if edge.router().all_know(&context, group, features::HISTORIES).await? {
                 let target =
                     SeekTarget::HistoryEnd(self.positions.histories.get(group).copied().unwrap_or(0));
                 let own =
@@ -329,7 +329,9 @@ impl Tail {
                     queue: QueueId(queue.1),
                     target,
                 }));
-                for (queue, found) in own.into_iter().zip(edge.seek(&context, group, seeks, false).await?) {
+                for (queue, found) in
+                    own.into_iter().zip(edge.consumer().seek(&context, group, seeks, false).await?)
+                {
                     let found = found?;
                     if let (Some(position), Some(end)) =
                         (self.positions.offsets.get_mut(queue), found.history_end())
@@ -352,7 +354,7 @@ impl Tail {
             let Ok(Part { created_ms: Some(present), .. }) = part else { continue };
             if offsets.keys().all(|(of, _)| of != group) {
                 // An older node would reject the id.
-                if edge.leaders().feature_level(group) >= features::HISTORIES {
+                if edge.router().leaders().feature_level(group) >= features::HISTORIES {
                     created_ms.insert(group.clone(), *present);
                 }
             } else if created_ms.get(group).is_some_and(|known| known != present) {
@@ -496,7 +498,7 @@ async fn find(
         operation: Some(group_operation::Operation::FindMessages(find)),
     });
     let wrong = || Problem::from(CallFailed::WrongAnswer { group: queue.0.clone() });
-    match call.web.edge().call(&queue.0, &call.context, &request).await? {
+    match call.web.edge().router().call(&queue.0, &call.context, &request).await? {
         GroupResponse::Operation(GroupOperationResult {
             result: Some(group_operation_result::Result::FoundMessages(page)),
         }) => {

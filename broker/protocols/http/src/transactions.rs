@@ -8,17 +8,14 @@ use std::time::Duration;
 
 use ledgermq_common::TransactionId;
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse};
-use ledgermq_edge::response_budget::bytes_of;
-use ledgermq_edge::sessions::{Event, Sink};
-use ledgermq_edge::transactions::{
+use ledgermq_edge::policy::response_budget::bytes_of;
+use ledgermq_edge::policy::users::{Guard, Intent};
+use ledgermq_edge::request::transactions::{
     CHECKS_PER_ANSWER_MAX, Decision, DecisionSource, EndTransaction, TransactionCheck,
 };
-use ledgermq_edge::users::{Guard, Intent};
-use ledgermq_edge::validate::Invalid;
+use ledgermq_edge::request::validate::Invalid;
+use ledgermq_edge::request::{Arrival, CallContext, CallFailed, Code, GroupRequest, GroupResponse};
+use ledgermq_edge::sessions::{Event, Sink};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -92,7 +89,7 @@ async fn end(call: &Call, parameters: EndParameters, decision: Decision) -> Resu
     call.authorize(Intent::Produce(&topic))?;
     let source = if parameters.from_check { DecisionSource::Check } else { DecisionSource::Producer };
     let end = EndTransaction { id, topic: Some(topic_name(&topic)?), decision, source };
-    call.web.edge().end_transaction(&call.context, end).await?;
+    call.web.edge().producer().end_transaction(&call.context, end).await?;
     Ok(Json(Empty {}))
 }
 
@@ -100,8 +97,8 @@ async fn end(call: &Call, parameters: EndParameters, decision: Decision) -> Resu
 /// the end is authorized for it.
 async fn topic_of(call: &Call, id: TransactionId) -> Result<String, Problem> {
     let (edge, context) = (call.web.edge(), call.context.by_this_node());
-    let group = edge.group_of_transaction(&context, &id).await?;
-    match edge.call(&group, &context, &GroupRequest::ShowTransaction(id)).await? {
+    let group = edge.producer().group_of_transaction(&context, &id).await?;
+    match edge.router().call(&group, &context, &GroupRequest::ShowTransaction(id)).await? {
         GroupResponse::Transaction(shown) => Ok(shown.transaction.unwrap_or_default().topic),
         GroupResponse::Refused(refused) => Err(refused.into()),
         _ => Err(CallFailed::WrongAnswer { group }.into()),
@@ -141,7 +138,7 @@ pub(crate) async fn checks(call: Call, parameters: CheckParameters) -> Result<Ch
     let (edge, topic) = (call.web.edge(), topic_name(call.path("topic"))?);
     let wait_ms = parameters.wait_ms.unwrap_or(LONG_POLLING_MS_MAX);
     let wait_ms = within(Code::IllegalPollingTime, "wait_ms", wait_ms, WAIT_MS_MIN..=LONG_POLLING_MS_MAX)?;
-    let hosted = edge.locate(&call.context, &topic).await?;
+    let hosted = edge.metadata().locate(&call.context, &topic).await?;
     if !hosted.iter().any(|hosted| hosted.description.takes_halves()) {
         let detail =
             format!("topic \"{topic}\" takes no half messages; its message_type must be TRANSACTION");
@@ -153,12 +150,12 @@ pub(crate) async fn checks(call: Call, parameters: CheckParameters) -> Result<Ch
         checks: Mutex::new(Some(Vec::new())),
         arrived: Notify::new(),
     });
-    let channel = edge.open_channel(&poll.context, PollSink(Arc::clone(&poll)));
+    let channel = edge.clients().open_channel(&poll.context, PollSink(Arc::clone(&poll)));
     channel.record_half_message(&topic);
     tokio::select! {
         () = poll.arrived.notified() => tokio::time::sleep(GATHER_TIME).await,
         () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
-        () = edge.stopping().cancelled() => {}
+        () = edge.router().stopping().cancelled() => {}
     }
     let checks = poll.checks.lock().take().unwrap_or_default();
     drop(channel);

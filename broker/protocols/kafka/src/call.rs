@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ledgermq_admin::AdminService;
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::{CallContext, DEADLINE_MS_MAX};
-use ledgermq_edge::response_budget::{Charge, ResponseBudget};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::response_budget::{Charge, ResponseBudget};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{CallContext, DEADLINE_MS_MAX};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -40,7 +40,7 @@ pub(crate) struct ConnectionState {
 impl ConnectionState {
     pub fn new(edge: &Edge) -> Self {
         Self {
-            budget: edge.response_budget(),
+            budget: edge.consumer().response_budget(),
             redirects: Redirects::default(),
             last_transaction: LastTransaction::default(),
             added_partitions: AddedPartitions::default(),

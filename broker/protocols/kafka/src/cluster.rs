@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use ledgermq_common::ids::leader_epoch;
 use ledgermq_common::{GroupName, NodeId};
-use ledgermq_edge::directory::{Listing, Survey};
-use ledgermq_edge::users::home_of;
+use ledgermq_edge::kafka::directory::{Listing, Survey};
+use ledgermq_edge::request::topology::home_of;
 use tokio::time::{Instant, sleep};
 
 use crate::{Call, Front};

@@ -12,10 +12,9 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
 use ledgermq_common::{GroupName, QueueOffset};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::record_batches::{Fetch, FetchQueue, FetchedQueue};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::records::{Fetch, FetchQueue, FetchedQueue};
+use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_kafka::{
     ApiKey, ErrorCode, FetchPartitionData, FetchRequest, FetchResponse, FetchableTopicResponse, Records,
 };
@@ -182,7 +181,7 @@ impl Poll<'_> {
     ) -> (&'r [usize], Result<Vec<Result<FetchedQueue, Refused>>, Refused>) {
         let Self { call, ref context, bytes_max, read_committed, .. } = *self;
         let fetch = Fetch { queues: reads.reads.clone(), bytes_min, bytes_max, read_committed, poll_until };
-        let response = call.edge().fetch(context, group, fetch, &call.connection.budget).await;
+        let response = call.edge().consumer().fetch(context, group, fetch, &call.connection.budget).await;
         let found = response.map(|(found, charge)| {
             call.charges.lock().push(charge);
             found

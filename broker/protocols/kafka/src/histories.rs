@@ -5,8 +5,8 @@
 
 use ledgermq_common::GroupName;
 use ledgermq_common::ids::leader_epoch;
-use ledgermq_edge::catalog::PartitionedTopic;
-use ledgermq_edge::record_batches::{Bounds, Position, Seek, SeekTarget};
+use ledgermq_edge::metadata::catalog::PartitionedTopic;
+use ledgermq_edge::request::records::{Bounds, Position, Seek, SeekTarget};
 use ledgermq_kafka::ErrorCode;
 
 use crate::Call;
@@ -20,7 +20,7 @@ pub(crate) fn epoch_of(bounds: Bounds) -> i32 {
 }
 
 fn current_epoch(call: &Call, group: &GroupName) -> u32 {
-    leader_epoch::of(call.edge().leaders().get(group).term)
+    leader_epoch::of(call.edge().router().leaders().get(group).term)
 }
 
 /// Rejects the fetch of a consumer whose metadata is of another history, so that it validates its position first.
@@ -59,7 +59,7 @@ pub(crate) async fn offset_to_commit(
     }
     let seek =
         Seek { topic: topic.name.clone(), queue: partition.queue, target: SeekTarget::HistoryEnd(seen) };
-    let found = call.edge().seek(&call.context, partition.group, vec![seek], false).await;
+    let found = call.edge().consumer().seek(&call.context, partition.group, vec![seek], false).await;
     let end = found
         .map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?
         .iter()

@@ -47,7 +47,7 @@ use futures_util::future::BoxFuture;
 use ledgermq_admin::AdminService;
 use ledgermq_common::NodeId;
 use ledgermq_edge::Edge;
-use ledgermq_edge::directory::Directory;
+use ledgermq_edge::kafka::directory::Directory;
 use ledgermq_listener::Incoming;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -82,7 +82,7 @@ impl Front {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let shared = Shared {
             broker: cluster::Broker::at(node, &advertised),
-            directory: Directory::new(admin.edge().clone(), advertised),
+            directory: Directory::new(admin.edge().router().clone(), advertised),
             admin,
             node,
             counters,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use ledgermq_common::{GroupName, QueueOffset};
-use ledgermq_edge::record_batches::{Position, Seek, SeekTarget};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::records::{Position, Seek, SeekTarget};
 use ledgermq_kafka::{
     ApiKey, EpochEndOffset, ErrorCode, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
@@ -99,7 +99,10 @@ async fn seek(
 ) -> Vec<Result<Position, ErrorCode>> {
     let Reads { groups, mut results } = reads;
     let calls = groups.into_iter().map(|(group, of_group)| async move {
-        (of_group.positions, call.edge().seek(&call.context, &group, of_group.reads, read_committed).await)
+        (
+            of_group.positions,
+            call.edge().consumer().seek(&call.context, &group, of_group.reads, read_committed).await,
+        )
     });
     for (positions, response) in join_all(Vec::from_iter(calls)).await {
         record(call, &mut results, &positions, response);

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ledgermq_common::TopicName;
-use ledgermq_edge::catalog::{Lookup, Partition, PartitionedTopic};
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::metadata::catalog::{Lookup, Partition, PartitionedTopic};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_kafka::{
     ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
@@ -98,13 +98,13 @@ async fn named_topics(call: &Call, topics: Vec<MetadataRequestTopic>, may_create
             Some((_, Ok(name))) => wanted.push(name),
         }
     }
-    let found = call.edge().partitioned_topics(&call.context, &wanted, may_create).await;
+    let found = call.edge().metadata().partitioned_topics(&call.context, &wanted, may_create).await;
     entries.extend(wanted.iter().zip(found).map(|(name, found)| entry(call, name, found)));
     entries
 }
 
 async fn topic_by_id(call: &Call, topic_id: [u8; 16]) -> Entry {
-    let error_code = match call.edge().partitioned_topic_by_id(&call.context, topic_id).await {
+    let error_code = match call.edge().metadata().partitioned_topic_by_id(&call.context, topic_id).await {
         Ok(topic) if call.may(Intent::LookUpTopic(topic.name.as_str())) => return Ok(topic),
         Ok(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         Err(refused) if refused.code == Code::TopicNotFound => ErrorCode::UNKNOWN_TOPIC_ID,
@@ -119,12 +119,12 @@ async fn all_topics(call: &Call) -> Result<Vec<Entry>, Refused> {
     let as_node = call.context.by_this_node();
     let (mut entries, mut after) = (Vec::new(), String::new());
     loop {
-        let mut page = call.edge().topic_names(&as_node, &after, PAGE_TOPICS).await?;
+        let mut page = call.edge().metadata().topic_names(&as_node, &after, PAGE_TOPICS).await?;
         let Some(last) = page.last().map(TopicName::to_string) else { return Ok(entries) };
         page.retain(|name| names::is_visible(name.as_str()) && call.sees(Intent::LookUpTopic(name.as_str())));
         let is_full = entries.len() + page.len() > METADATA_TOPICS_MAX;
         page.truncate(METADATA_TOPICS_MAX - entries.len());
-        let found = call.edge().partitioned_topics(&call.context, &page, false).await;
+        let found = call.edge().metadata().partitioned_topics(&call.context, &page, false).await;
         let existing = page.iter().zip(found).map(|(name, found)| entry(call, name, found));
         entries.extend(existing.filter(|entry| {
             !entry.as_ref().is_err_and(|failed| failed.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ledgermq_common::{GroupName, TopicName};
-use ledgermq_edge::catalog::{Partition, PartitionedTopic};
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::metadata::catalog::{Partition, PartitionedTopic};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_kafka::ErrorCode;
 
 use crate::{Call, names, redirect};
@@ -25,6 +25,7 @@ impl Topic {
         };
         Self(
             call.edge()
+                .metadata()
                 .partitioned_topic(&call.context, &name)
                 .await
                 .map_err(|refused| read_error(call, &refused)),

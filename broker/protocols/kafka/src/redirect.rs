@@ -32,7 +32,7 @@ struct Forwarded {
 /// Whether the client is to be sent to the leader of this broker group.
 pub(crate) async fn is_due(call: &Call, group: &GroupName) -> bool {
     let (redirects, own) = (&call.connection.redirects.0, call.front.shared.node);
-    let Some(leader) = call.edge().leaders().get(group).leader else { return false };
+    let Some(leader) = call.edge().router().leaders().get(group).leader else { return false };
     if leader == own {
         redirects.lock().remove(group);
         return false;
@@ -40,7 +40,8 @@ pub(crate) async fn is_due(call: &Call, group: &GroupName) -> bool {
     {
         let (mut redirects, now) = (redirects.lock(), Instant::now());
         let forwarded = redirects.entry(group.clone()).or_insert_with(|| {
-            let patience = if call.edge().drain().is_draining() { Duration::ZERO } else { FORWARD_FOR };
+            let patience =
+                if call.edge().router().drain().is_draining() { Duration::ZERO } else { FORWARD_FOR };
             Forwarded { check_at: now + patience, redirect_until: now }
         });
         if now < forwarded.check_at {

@@ -11,8 +11,7 @@
 use bytes::Bytes;
 use ledgermq_access::scram::{Exchange, Hash};
 use ledgermq_access::{Credential, Password};
-use ledgermq_edge::context::Asker;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Asker, Code, Refused};
 use ledgermq_kafka::{
     ApiKey, ErrorCode, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
@@ -49,7 +48,7 @@ pub(crate) enum Failure {
 }
 
 impl From<Refused> for Failure {
-    fn from(Refused { code, message }: Refused) -> Self {
+    fn from(Refused { code, message, .. }: Refused) -> Self {
         if code == Code::Unauthorized { Self::Rejected(message) } else { Self::Unavailable(message) }
     }
 }

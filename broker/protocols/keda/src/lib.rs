@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use ledgermq_admin::{AdminService, Error, ErrorKind};
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::admin::{Backlog, ShowBacklogRequest};
 use tokio::sync::Semaphore;

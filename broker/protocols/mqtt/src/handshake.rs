@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ledgermq_common::devices::{CLIENT_ID_BYTES_MAX, IN_FLIGHT_MAX, Will};
-use ledgermq_edge::devices::{self, Client, Connected, DeviceError};
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::mqtt::{self, Client, Connected, DeviceError};
+use ledgermq_edge::request::Code;
 use ledgermq_listener::ClientStream;
 use ledgermq_mqtt::{ConnAck, Connect, Packet, Property, Reason, Version};
 use tokio::time::{Instant, timeout_at};
@@ -111,7 +111,7 @@ async fn admit(
     mut connect: Connect,
     peer: SocketAddr,
 ) -> Result<(Terms, Vec<Property>, Connected, Backlog), Problem> {
-    if front.devices.edge().drain().is_draining() {
+    if front.devices.router().drain().is_draining() {
         return Err(Problem::new(
             Reason::USE_ANOTHER_SERVER,
             "this node is being drained; connect to another one",
@@ -137,7 +137,7 @@ async fn admit(
         };
         Problem::new(reason, refused.message)
     })?;
-    let request = devices::Connect { clean_start: connect.clean_start, expiry_s: terms.expiry_s, will };
+    let request = mqtt::Connect { clean_start: connect.clean_start, expiry_s: terms.expiry_s, will };
     let mut connected = front.devices.connect(context, request).await.map_err(|error| match error {
         DeviceError::Rejected(refused) => match refused.code {
             Code::BadRequest => Problem::new(Reason::CLIENT_IDENTIFIER_NOT_VALID, refused.message),

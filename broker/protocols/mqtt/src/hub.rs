@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 use ledgermq_common::devices::{Stream, StreamId, Subscription};
-use ledgermq_edge::devices::StreamMessage;
+use ledgermq_edge::mqtt::StreamMessage;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

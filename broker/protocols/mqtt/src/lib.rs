@@ -1,6 +1,6 @@
 //! The front for MQTT 3.1.1 and 5 clients, over TCP, TLS and WebSocket on one port (ADR 0071).
 //!
-//! Sessions, wills and retained messages are replicated state behind [`ledgermq_edge::devices`]. This crate has what
+//! Sessions, wills and retained messages are replicated state behind [`ledgermq_edge::mqtt`]. This crate has what
 //! ends with a connection or with the process.
 //!
 //! ```text
@@ -39,7 +39,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use ledgermq_edge::devices::Devices;
+use ledgermq_edge::mqtt::Devices;
 use ledgermq_listener::{ClientStream, Incoming};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ledgermq_common::devices::Stream;
-use ledgermq_edge::devices::{Devices, Read, StreamPage};
-use ledgermq_edge::group_call::Refused;
+use ledgermq_edge::mqtt::{Devices, Read, StreamPage};
+use ledgermq_edge::request::Refused;
 use tokio::time::{Instant, sleep};
 
 use crate::Front;

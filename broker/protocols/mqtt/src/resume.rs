@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::devices::{Offsets, Stream};
-use ledgermq_edge::devices::{Connected, DeviceError};
+use ledgermq_edge::mqtt::{Connected, DeviceError};
 use tokio::time::timeout;
 
 use crate::counters::add;

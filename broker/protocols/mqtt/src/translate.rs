@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use ledgermq_common::devices::DeviceMessage;
 use ledgermq_common::subjects::check_subject;
-use ledgermq_edge::devices::{CloseReason, DeviceError, StreamMessage};
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::mqtt::{CloseReason, DeviceError, StreamMessage};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_mqtt::{DecodeError, Property, Qos, Reason};
 use tokio::time::Instant;
 

@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 
 use ledgermq_common::devices::{InFlight, Source};
-use ledgermq_edge::devices::Receipt;
+use ledgermq_edge::mqtt::Receipt;
 use ledgermq_mqtt::{Packet, Qos};
 
 pub struct Window {

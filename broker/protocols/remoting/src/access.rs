@@ -14,7 +14,7 @@ use std::time::Duration;
 use ledgermq_access::Credential;
 use ledgermq_access::signature::of_remoting;
 use ledgermq_common::{TopicName, rocketmq_names};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_remoting::bodies::{
     AckBatch, AssignmentRequest, Body as _, BodyError, CheckFilter, GroupConfig, GroupConfigList, Heartbeat,
     LockRequest, RequestMode, TopicConfigList,

@@ -18,8 +18,8 @@
 use ledgermq_admin::Change;
 use ledgermq_common::names::{RETRY_TOPIC_PREFIX, excerpt};
 use ledgermq_common::{GroupName, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::coordinator::Strategy;
+use ledgermq_edge::request::CallContext;
+use ledgermq_edge::request::coordinator::Strategy;
 use ledgermq_proto::admin::SetConsumerGroupRequest;
 use ledgermq_remoting::bodies::{
     Assignment, AssignmentMode, AssignmentRequest, Assignments, Body as _, MessageModel, MessageQueue,
@@ -105,7 +105,7 @@ pub async fn set_mode(
     let topic = rocketmq_names::topic(&asked.topic)
         .map_err(|error| Refusal::new(response::MESSAGE_ILLEGAL, error.to_string()))?;
     // The setting is the consumer group's; a topic that is not there is a slip all the same.
-    front.edge().locate(context, &topic).await?;
+    front.edge().metadata().locate(context, &topic).await?;
     let (name, pops) = (asked.consumer_group, Some(asked.mode == AssignmentMode::Pop));
     admin.set_consumer_group(SetConsumerGroupRequest { name, pops, ..Default::default() }).await?;
     Ok(request.answer(response::SUCCESS))

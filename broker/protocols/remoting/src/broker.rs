@@ -15,7 +15,7 @@
 //! | 46 may a consumer filter like this? | done, or 23 with what is wrong |
 
 use ledgermq_common::GroupName;
-use ledgermq_edge::group_call::OffsetQuery;
+use ledgermq_edge::request::OffsetQuery;
 use ledgermq_remoting::codes::request;
 use ledgermq_remoting::frame::Frame;
 

@@ -21,11 +21,11 @@ use ledgermq_common::message::MessageType;
 use ledgermq_common::names::{HALF_MESSAGE_TOPICS, RETRY_TOPIC_PREFIX, TRACE_TOPIC};
 use ledgermq_common::topic_config::{PERM, READ_QUEUES, TopicConfig, WRITE_QUEUES, perm};
 use ledgermq_common::{GroupName, TopicName, rocketmq_names};
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{CreateTopic, GroupRequest, GroupResponse, Refused, TopicDescription};
-use ledgermq_edge::topics::HostedTopic;
-use ledgermq_edge::topology::{ClusterView, TopicKnowledge};
+use ledgermq_edge::metadata::topics::HostedTopic;
+use ledgermq_edge::request::topology::{ClusterView, TopicKnowledge};
+use ledgermq_edge::request::{
+    CallContext, CallFailed, CreateTopic, GroupRequest, GroupResponse, Refused, TopicDescription,
+};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::Frame;
 
@@ -114,20 +114,22 @@ pub fn is_key(cluster: &ClusterView, topic: &str) -> bool {
 pub async fn route(front: &Front, context: &CallContext, topic: &str) -> Result<Vec<HostedTopic>, Refusal> {
     let not_found = |why: String| Refusal::new(response::TOPIC_NOT_EXIST, why);
     let name = rocketmq_names::topic(topic).map_err(|error| not_found(error.to_string()))?;
-    let (edge, cluster) = (front.edge(), front.edge().cluster(context).await?);
+    let (edge, cluster) = (front.edge(), front.edge().router().cluster(context).await?);
     if cluster.groups.keys().all(|group| defaults(front, &cluster.name, group, topic).is_none()) {
         if topic == TEMPLATE_TOPIC {
             let why = "topics are not created by their first message (topics.auto_create is off)";
             return Err(not_found(why.to_owned()));
         }
-        return Ok(edge.locate(context, &name).await?);
+        return Ok(edge.metadata().locate(context, &name).await?);
     }
     let (name, cluster_name) = (&name, cluster.name.as_str());
     let in_groups = cluster.groups.keys().map(|group| async move {
         // `wipeWritePerm` stores the topic with the group's name, whose description then has the flag.
         let own = rocketmq_names::topic(group.as_str()).ok()?;
-        let (stored, own) =
-            tokio::join!(edge.known_topic(context, group, name), edge.known_topic(context, group, &own));
+        let (stored, own) = tokio::join!(
+            edge.metadata().known_topic(context, group, name),
+            edge.metadata().known_topic(context, group, &own)
+        );
         let mut description = describe(front, cluster_name, group, name, stored)?;
         description.revoked_perm |= own.map_or(0, |own| own.revoked_perm);
         Some(HostedTopic { group: group.clone(), description })
@@ -202,7 +204,12 @@ pub async fn store(
     // The first release must not hear of the trace topic.
     produce::check_level(front, context, group).await?;
     let create = CreateTopic { name, queues, message_type: MessageType::Normal };
-    match front.edge().call(group, &context.by_this_node(), &GroupRequest::CreateTopic(create)).await? {
+    match front
+        .edge()
+        .router()
+        .call(group, &context.by_this_node(), &GroupRequest::CreateTopic(create))
+        .await?
+    {
         GroupResponse::Topics(_) => Ok(()),
         GroupResponse::Refused(refused) => Err(refused.into()),
         _ => Err(Refused::from(CallFailed::WrongAnswer { group: group.clone() }).into()),

@@ -18,8 +18,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, QueueOffset};
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::{CLIENT_ID_BYTES_MAX, CallContext, ClientLanguage};
-use ledgermq_edge::offsets::QueueOf;
+use ledgermq_edge::request::{CLIENT_ID_BYTES_MAX, CallContext, ClientLanguage, QueueOf};
 use ledgermq_edge::sessions::{Channel, Event, Role, Sink};
 use ledgermq_proto::admin::Producer;
 use ledgermq_remoting::bodies::{
@@ -85,7 +84,7 @@ impl ClientState {
             language: ClientLanguage::parse(request.language.name()),
             ..connection.context(request, ANSWER_TIME)
         };
-        let channel = front.edge().open_channel(&context, connection.clone());
+        let channel = front.edge().clients().open_channel(&context, connection.clone());
         if let Port::Broker(group) = connection.port() {
             for producer in &heartbeat.producer_data_set {
                 channel.add_role(Role::ProducerGroup(group.clone(), producer.group_name.clone()));
@@ -123,7 +122,7 @@ pub(crate) fn register(
         return Err(Refusal::new(response::SYSTEM_BUSY, remark));
     }
     state.language = Some(request.language);
-    (state.version, state.heartbeat_at) = (request.version, front.edge().now());
+    (state.version, state.heartbeat_at) = (request.version, front.edge().router().now());
     state.open_channel(front, connection, request, heartbeat);
     Ok(())
 }

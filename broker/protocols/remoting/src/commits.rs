@@ -20,8 +20,7 @@
 use std::time::Duration;
 
 use ledgermq_common::{ConsumerGroupName, GroupName, QueueOffset};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{CommittedOffset, OffsetQuery, OffsetUpdate, Refused};
+use ledgermq_edge::request::{CallContext, CommittedOffset, OffsetQuery, OffsetUpdate, Refused};
 use ledgermq_edge::sessions::{Event, Sink as _};
 use ledgermq_remoting::bodies::{ConsumeType, MessageModel};
 use ledgermq_remoting::codes::response;
@@ -93,7 +92,8 @@ pub async fn commit(
             })
     };
     let (peer, consumer_group, topic) = (connection.peer(), &key.0, &key.1.topic);
-    let replaced = front.edge().set_offset(&context, &key.1, consumer_group, offset, accepts).await;
+    let replaced =
+        front.edge().consumer().set_offset(&context, &key.1, consumer_group, offset, accepts).await;
     let replaced = replaced.inspect_err(|error| {
         if request.is_one_way() {
             tracing::warn!(%peer, %consumer_group, %topic, queue = %key.1.queue, %error, "a one-way commit failed");
@@ -130,19 +130,19 @@ async fn reset_for_tool(
     offset: QueueOffset,
 ) -> Result<bool, Refusal> {
     let edge = front.edge();
-    let stored = edge.committed(context, key.1.clone(), key.0.clone()).await?.offset;
+    let stored = edge.consumer().committed(context, key.1.clone(), key.0.clone()).await?.offset;
     if stored == Some(offset) {
         return Ok(true);
     }
-    let first = edge.offset(context, key.1.clone(), OffsetQuery::Beginning).await?;
-    let end = edge.offset(context, key.1.clone(), OffsetQuery::End).await?;
+    let first = edge.consumer().offset(context, key.1.clone(), OffsetQuery::Beginning).await?;
+    let end = edge.consumer().offset(context, key.1.clone(), OffsetQuery::End).await?;
     // A queue that never had a message may belong to a topic that does not exist yet.
     let is_valid = end > QueueOffset(0) && (first..=end).contains(&offset);
     if !is_valid || !reset_instead_of_commit(front, context, key, offset, stored > Some(offset)).await? {
         return Ok(false);
     }
     // The connection that made the reset has not missed it.
-    let stored = edge.committed(context, key.1.clone(), key.0.clone()).await?;
+    let stored = edge.consumer().committed(context, key.1.clone(), key.0.clone()).await?;
     position(connection, key, |at| at.follow(stored));
     Ok(true)
 }
@@ -179,7 +179,7 @@ pub(crate) async fn observe(
     key: &Key,
     may_have_missed: bool,
 ) -> Result<(), Refused> {
-    let stored = front.edge().committed(context, key.1.clone(), key.0.clone()).await?;
+    let stored = front.edge().consumer().committed(context, key.1.clone(), key.0.clone()).await?;
     position(connection, key, |at| at.observe(stored, may_have_missed, Instant::now()));
     Ok(())
 }
@@ -220,7 +220,7 @@ pub(crate) fn commit_within_pull(
     let Some(update) = update else { return };
     let (front, context, queue) = (front.clone(), context.clone(), key.1.clone());
     tokio::spawn(async move {
-        if let Err(error) = front.edge().commit(&context, queue, update).await {
+        if let Err(error) = front.edge().consumer().commit(&context, queue, update).await {
             tracing::debug!(%error, "a commit within a pull failed; the consumer commits again within 5 s");
         }
     });

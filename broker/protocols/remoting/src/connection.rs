@@ -9,7 +9,7 @@
 //! What is under way is limited by number and by bytes. A connection that has reached a limit is not read,
 //! so that its client waits as the network makes it wait. Long polls are limited by themselves: they wait
 //! for other clients, and would keep heartbeats out. Responses count against the connection's
-//! [budget](ledgermq_edge::response_budget) until they are written.
+//! [budget](ledgermq_edge::policy::response_budget) until they are written.
 //!
 //! The server asks on the same connection ([`Connection::ask`]), with numbers of its own.
 
@@ -23,11 +23,10 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::context::{Asker, CallContext, ClientLanguage, Connection as Presence};
-use ledgermq_edge::drain::Attachment;
-use ledgermq_edge::receive::{OnOutage, Reader as ResponseReader};
-use ledgermq_edge::response_budget::{Charge, ResponseBudget};
+use ledgermq_edge::consume::receive::{OnOutage, Reader as ResponseReader};
+use ledgermq_edge::policy::response_budget::{Charge, ResponseBudget};
+use ledgermq_edge::request::{Arrival, Asker, CallContext, ClientLanguage, Connection as Presence};
+use ledgermq_edge::routing::drain::Attachment;
 use ledgermq_listener::{ClientConnectInfo, ClientStream, MemoryExhausted, Reservation, ResetWatch};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::{FRAME_BYTES_MAX, Frame, FrameError, Opening, decode};
@@ -332,11 +331,12 @@ pub(crate) async fn serve(front: Front, port: Port, mut stream: ClientStream, le
     }
     // A client that loses its name server turns to the next one by itself.
     let attachment = if is_relayed { Attachment::Relayed } else { Attachment::Direct };
-    let _attached = (is_relayed || port != Port::NameServer).then(|| front.edge().drain().attach(attachment));
+    let (drain, budget) = (front.edge().router().drain(), front.edge().consumer().response_budget());
+    let _attached = (is_relayed || port != Port::NameServer).then(|| drain.attach(attachment));
     let is_direct_to_broker = !is_relayed && port != Port::NameServer;
     let (mut read, write) = tokio::io::split(stream);
     let (outbox, queued) = mpsc::channel(ANSWERS_QUEUED_MAX);
-    let connection = Connection::new(&info, port, is_relayed, outbox, front.edge().response_budget());
+    let connection = Connection::new(&info, port, is_relayed, outbox, budget);
     let writing = tokio::spawn(write_out(write, queued, connection.clone()));
     let mut reader = Reader::new(front.clone(), connection.clone());
     let end = tokio::select! {

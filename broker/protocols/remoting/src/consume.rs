@@ -25,12 +25,10 @@ use bytes::{Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::{LONG_POLLING_MS_MAX, RECEIVE_BATCH_MESSAGES_MAX};
 use ledgermq_common::{ConsumerGroupName, GroupName, QueueId, QueueOffset, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    Code, CommittedOffset, Delivered, Filter, OffsetQuery, PullRequest, Refused,
+use ledgermq_edge::request::{
+    CallContext, Code, CommittedOffset, Delivered, Filter, OffsetQuery, PullRequest, QueueOf, Refused,
+    validate,
 };
-use ledgermq_edge::offsets::QueueOf;
-use ledgermq_edge::validate;
 use ledgermq_remoting::bodies::{Body as _, CheckFilter};
 use ledgermq_remoting::codes::response;
 use ledgermq_remoting::frame::{FRAME_BYTES_MAX, Frame};
@@ -147,19 +145,22 @@ pub async fn pull(
         is_broadcast: kind == Kind::Broadcast,
         reports_skips: true,
     };
-    let (pulled, charge) = match front.edge().pull(&context, group.clone(), pull, connection.reader()).await {
-        Ok(pulled) => pulled,
-        Err(refused) if refused.code == Code::IllegalOffset => {
-            let ends = ends(front, connection, request, &key.1).await?;
-            let next = from.clamp(ends.start, ends.end);
-            return Ok(request.answer(response::PULL_OFFSET_MOVED).with_header(&pull_answer(next, &ends)));
-        }
-        // The queue is closed or does not exist.
-        Err(refused) if refused.code == Code::BadRequest => {
-            return Err(topic_config::invalid_parameter(request, refused.message));
-        }
-        Err(refused) => return Err(refused.into()),
-    };
+    let (pulled, charge) =
+        match front.edge().consumer().pull(&context, group.clone(), pull, connection.reader()).await {
+            Ok(pulled) => pulled,
+            Err(refused) if refused.code == Code::IllegalOffset => {
+                let ends = ends(front, connection, request, &key.1).await?;
+                let next = from.clamp(ends.start, ends.end);
+                return Ok(request
+                    .answer(response::PULL_OFFSET_MOVED)
+                    .with_header(&pull_answer(next, &ends)));
+            }
+            // The queue is closed or does not exist.
+            Err(refused) if refused.code == Code::BadRequest => {
+                return Err(topic_config::invalid_parameter(request, refused.message));
+            }
+            Err(refused) => return Err(refused.into()),
+        };
     if pulled.was_reset {
         commits::observe(front, connection, &context, &key, true).await?;
         if pulled.next_offset < from {
@@ -230,8 +231,8 @@ async fn ends(
     queue: &QueueOf,
 ) -> Result<Range<QueueOffset>, Refusal> {
     let context = connection.context(request, ANSWER_TIME);
-    let first = front.edge().offset(&context, queue.clone(), OffsetQuery::Beginning).await?;
-    let end = front.edge().offset(&context, queue.clone(), OffsetQuery::End).await?;
+    let first = front.edge().consumer().offset(&context, queue.clone(), OffsetQuery::Beginning).await?;
+    let end = front.edge().consumer().offset(&context, queue.clone(), OffsetQuery::End).await?;
     Ok(first..end.max(first))
 }
 
@@ -267,7 +268,8 @@ async fn filter_unsaid(
     if asked.expression_type.as_deref() == Some("TAG") {
         // Heartbeats also say whose turn it is. The only member of a group has left it with its connection.
         let has_offset = async {
-            let stored = front.edge().committed(context, queue.clone(), consumer_group.clone()).await;
+            let stored =
+                front.edge().consumer().committed(context, queue.clone(), consumer_group.clone()).await;
             stored.is_ok_and(|stored| stored.offset.is_some())
         };
         if members::take_queues(front, &queue.group, context, consumer_group).await
@@ -385,10 +387,10 @@ async fn offset_of(
     consumer_group: &ConsumerGroupName,
     zero_if_none: Option<bool>,
 ) -> Result<(CommittedOffset, Option<QueueOffset>), Refused> {
-    let stored = front.edge().committed(context, queue.clone(), consumer_group.clone()).await?;
+    let stored = front.edge().consumer().committed(context, queue.clone(), consumer_group.clone()).await?;
     let mut offset = stored.offset;
     if offset.is_none() && zero_if_none != Some(false) && !stored.is_backlog_cold {
-        let first = front.edge().offset(context, queue.clone(), OffsetQuery::Beginning).await?;
+        let first = front.edge().consumer().offset(context, queue.clone(), OffsetQuery::Beginning).await?;
         offset = (first == QueueOffset(0)).then_some(first);
     }
     Ok((stored, offset))
@@ -419,7 +421,7 @@ async fn bound(
     queue: QueueOf,
     query: OffsetQuery,
 ) -> Result<QueueOffset, Refused> {
-    match front.edge().offset(context, queue, query).await {
+    match front.edge().consumer().offset(context, queue, query).await {
         Err(refused) if refused.code == Code::BadRequest => Ok(QueueOffset(0)),
         offset => offset,
     }

@@ -22,7 +22,7 @@ use ledgermq_common::message::{BodyEncoding, Message, MessageType};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::remoting_fields::{RemotingFields, is_reserved};
 use ledgermq_common::{QueueId, TopicName};
-use ledgermq_edge::validate;
+use ledgermq_edge::request::validate;
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::codes::response;
 use ledgermq_remoting::headers::SendRequest;

@@ -75,8 +75,8 @@ use std::sync::{Arc, OnceLock};
 use futures_util::{Stream, StreamExt as _};
 use ledgermq_common::GroupName;
 use ledgermq_edge::Edge;
-use ledgermq_edge::living::Living;
-use ledgermq_edge::topology::GroupView;
+use ledgermq_edge::request::topology::GroupView;
+use ledgermq_edge::routing::liveness::Living;
 use ledgermq_listener::ClientStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -120,7 +120,7 @@ impl Front {
     /// Must be called inside a runtime: it starts to watch which nodes are alive. Without a `broker`, admin
     /// requests to a broker are rejected.
     pub fn new(edge: Edge, broker: Option<Broker>) -> Self {
-        let living = edge.watch_nodes();
+        let living = edge.router().watch_nodes();
         Self {
             shared: Arc::new(Shared {
                 edge,
@@ -217,7 +217,7 @@ impl Front {
 
     /// The addresses of a group's members in the list of the cluster.
     pub(crate) fn by_broker_id<'a>(&self, group: &'a GroupView) -> BTreeMap<u64, &'a str> {
-        let leader = self.edge().leaders().get(&group.name).leader.or(group.leader_hint);
+        let leader = self.edge().router().leaders().get(&group.name).leader.or(group.leader_hint);
         name_server::by_broker_id(&self.living().candidates(group), leader)
     }
 

@@ -12,7 +12,7 @@
 //! they consume. What a client asks for says whether it is one of them ([`Consumes`]); its heartbeats do not.
 //!
 //! The server tells all members with 40 that there are others now; they divide the queues at once. Who is told
-//! where is known here, what changed at the leader ([`Edge::watch_groups`](ledgermq_edge::Edge)).
+//! where is known here, what changed at the leader (`Consumer::watch_groups`).
 //!
 //! | A connection ends | |
 //! |---|---|
@@ -27,13 +27,12 @@ use ledgermq_common::limits::TOPIC_NAME_CHARS_MAX;
 use ledgermq_common::message::MessageType;
 use ledgermq_common::names::{RETRY_TOPIC_PREFIX, dead_letter_topic};
 use ledgermq_common::{ConsumerGroupName, GroupName, PhysicalOffset, QueueId, TopicName, rocketmq_names};
-use ledgermq_edge::consumption::SendBack;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::coordinator::{
+use ledgermq_edge::request::consumption::SendBack;
+use ledgermq_edge::request::coordinator::{
     ClientDetails, DescribeGroup, JoinGroup, LeaveGroup, Membership, ModeChoice, QueueLocks, Subscription,
     TopicQueue,
 };
-use ledgermq_edge::group_call::{Code, CreateTopic, GroupRequest, Refused};
+use ledgermq_edge::request::{CallContext, Code, CreateTopic, GroupRequest, Refused};
 use ledgermq_remoting::bodies::{
     Body as _, ConsumeType, ConsumerData, ConsumerIds, Heartbeat, LockAnswer, LockRequest, MessageModel,
     MessageQueue,
@@ -220,7 +219,7 @@ async fn join(
             start_position: consumer.consume_from_where as u8,
         },
     };
-    let joined = front.edge().join_group(group, context, member).await?;
+    let joined = front.edge().consumer().join_group(group, context, member).await?;
     connection.set_idle(&consumer.group_name, joined.idle_because);
     Ok(())
 }
@@ -240,7 +239,7 @@ pub async fn unregister(
         connection.set_idle(&consumers, None);
         connection.set_mode(&consumers, Consumes::AsTheServerSays);
         let leave = LeaveGroup { consumer_group, client_id: leaves.client_id, lost_connection: None };
-        front.edge().leave_group(group, &connection.context(request, ANSWER_TIME), leave).await?;
+        front.edge().consumer().leave_group(group, &connection.context(request, ANSWER_TIME), leave).await?;
     }
     Ok(request.answer(response::SUCCESS))
 }
@@ -265,7 +264,7 @@ pub fn lost(front: &Front, connection: &Connection) {
     }
     let (front, group) = (front.clone(), group.clone());
     tokio::spawn(async move {
-        let stopping = front.edge().stopping().clone();
+        let stopping = front.edge().router().stopping().clone();
         let told = async {
             sleep(DISCONNECT_GRACE).await;
             let health = front.members().followed.lock().get(&group).copied();
@@ -281,7 +280,7 @@ pub fn lost(front: &Front, connection: &Connection) {
             }
             for leave in lost {
                 let context = CallContext::internal(TOLD_WITHIN);
-                let told = front.edge().leave_group(&group, &context, leave).await;
+                let told = front.edge().consumer().leave_group(&group, &context, leave).await;
                 if let Err(refused) = told {
                     tracing::debug!(%group, %refused, "failed to report a lost consumer; its membership will expire");
                 }
@@ -322,12 +321,12 @@ async fn whole_list(
         || Refusal::new(response::SYSTEM_ERROR, format!("consumer group {consumer_group} has no members"));
     let name = group_name(consumer_group).map_err(|_| no_members())?;
     let describe = DescribeGroup { consumer_group: name, needs_offsets: takes_queues };
-    let mut members = front.edge().describe_group(group, &context, describe.clone()).await?;
+    let mut members = front.edge().consumer().describe_group(group, &context, describe.clone()).await?;
     let own = own_members(connection, consumer_group);
     if own.iter().any(|(client_id, _)| !members.client_ids.contains(client_id)) {
         // It was silent for too long, and its next heartbeat may be far.
         join_own(front, group, connection, request, own).await?;
-        members = front.edge().describe_group(group, &context, describe).await?;
+        members = front.edge().consumer().describe_group(group, &context, describe).await?;
     }
     if members.client_ids.is_empty() {
         return Err(no_members());
@@ -421,11 +420,11 @@ pub async fn locks(
     if request.code == request::UNLOCK_BATCH_MQ {
         // A group with an invalid name has no locks.
         if let Ok(locks) = locks {
-            front.edge().unlock_queues(group, &context, locks).await?;
+            front.edge().consumer().unlock_queues(group, &context, locks).await?;
         }
         return Ok(request.answer(response::SUCCESS));
     }
-    let locked = front.edge().lock_queues(group, &context, locks?).await?;
+    let locked = front.edge().consumer().lock_queues(group, &context, locks?).await?;
     let locked = locked.into_iter().map(|queue| MessageQueue {
         topic: queue.topic.to_string(),
         broker_name: group.to_string(),
@@ -464,7 +463,7 @@ pub async fn send_back(
         asked.origin_message_id.as_deref(),
     )
     .await?;
-    front.edge().send_back(group, &context, failed).await?;
+    front.edge().consumer().send_back(group, &context, failed).await?;
     Ok(request.answer(response::SUCCESS))
 }
 
@@ -475,7 +474,7 @@ pub async fn has_turn(
     context: &CallContext,
     consumer_group: &ConsumerGroupName,
 ) -> bool {
-    !front.edge().excludes_offsets(group, context, consumer_group).await
+    !front.edge().consumer().excludes_offsets(group, context, consumer_group).await
 }
 
 /// Whether members of the group take its queues, and have its messages.
@@ -486,7 +485,7 @@ pub async fn take_queues(
     consumer_group: &ConsumerGroupName,
 ) -> bool {
     let describe = DescribeGroup { consumer_group: consumer_group.clone(), needs_offsets: true };
-    let members = front.edge().describe_group(group, context, describe).await;
+    let members = front.edge().consumer().describe_group(group, context, describe).await;
     members.is_ok_and(|members| !members.client_ids.is_empty())
 }
 
@@ -512,7 +511,8 @@ pub async fn give_up(
         .map_err(|error| Refusal::new(response::MESSAGE_ILLEGAL, error.to_string()))?;
     // It may be there already, whoever made it.
     let create = CreateTopic { name, queues: 1, message_type: MessageType::Normal };
-    Box::pin(front.edge().call(group, &context.by_this_node(), &GroupRequest::CreateTopic(create))).await?;
+    Box::pin(front.edge().router().call(group, &context.by_this_node(), &GroupRequest::CreateTopic(create)))
+        .await?;
     header.topic = letters;
     header.queue_id = 0;
     Ok(true)
@@ -534,7 +534,7 @@ fn follow(front: &Front, group: &GroupName) {
     tokio::spawn(async move {
         let notify = |changed| front.edge().sessions().notify_membership_changed(&group, changed);
         tokio::select! {
-            () = front.edge().watch_groups(&group, notify) => {}
+            () = front.edge().consumer().watch_groups(&group, notify) => {}
             () = watch_health(&front, &group) => {}
         }
     });
@@ -543,7 +543,7 @@ fn follow(front: &Front, group: &GroupName) {
 async fn watch_health(front: &Front, group: &GroupName) {
     loop {
         sleep(HEALTH_INTERVAL).await;
-        if front.edge().leaders().get(group).leader.is_some()
+        if front.edge().router().leaders().get(group).leader.is_some()
             && let Some(health) = front.members().followed.lock().get_mut(group)
         {
             health.serves(Instant::now());

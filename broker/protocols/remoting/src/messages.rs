@@ -24,8 +24,8 @@ use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 use ledgermq_common::message::{BodyEncoding, Message, MessageType};
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, retry_topic};
 use ledgermq_common::remoting_fields::{ORIGIN_OFFSET, RemotingFields};
-use ledgermq_edge::group_call::{DeadLetterOrigin, Delivered};
-use ledgermq_edge::topology::ClusterView;
+use ledgermq_edge::request::topology::ClusterView;
+use ledgermq_edge::request::{DeadLetterOrigin, Delivered};
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::record::{OffsetId, PROPERTIES_BYTES_MAX, Properties, Record, SysFlag, compression};
 

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use ledgermq_common::GroupName;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{GroupRequest, GroupResponse};
+use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{GroupMember, GroupOperation, GroupOperationResult, ShowConsumerGroupRequest};
@@ -29,7 +28,8 @@ pub(crate) async fn sql_expression(
     let request =
         GroupRequest::Operation(GroupOperation { operation: Some(Operation::ShowConsumerGroup(show)) });
     // Boxed, so that every other pull does not carry the room for it.
-    let response = Box::pin(front.edge().call(group, &context.by_this_node(), &request)).await.ok()?;
+    let response =
+        Box::pin(front.edge().router().call(group, &context.by_this_node(), &request)).await.ok()?;
     let GroupResponse::Operation(GroupOperationResult { result: Some(Answered::ConsumerGroup(shown)) }) =
         response
     else {

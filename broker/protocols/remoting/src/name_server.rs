@@ -23,11 +23,10 @@ use futures_util::future::join_all;
 use ledgermq_common::NodeId;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::topic_config::SYS_FLAG;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::TopicDescription;
+use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView};
+use ledgermq_edge::request::{CallContext, TopicDescription};
 #[cfg(doc)]
-use ledgermq_edge::living::Living;
-use ledgermq_edge::topology::{ClusterView, GroupView, MemberView};
+use ledgermq_edge::routing::liveness::Living;
 use ledgermq_remoting::bodies::{Body, BrokerData, ClusterInfo, QueueData, TopicList, TopicRoute};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::Frame;
@@ -60,7 +59,7 @@ pub(crate) async fn answer(
         request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => done(request, &list(front, &context, 0, 0).await?),
         request::GET_TOPICS_BY_CLUSTER => {
             let asked = request.ext.get("cluster").unwrap_or_default();
-            let is_ours = front.edge().cluster(&context).await?.name == asked;
+            let is_ours = front.edge().router().cluster(&context).await?.name == asked;
             done(request, &if is_ours { list(front, &context, 0, 0).await? } else { TopicList::default() })
         }
         request::GET_UNIT_TOPIC_LIST => done(request, &list(front, &context, UNIT, UNIT).await?),
@@ -71,7 +70,7 @@ pub(crate) async fn answer(
             done(request, &list(front, &context, UNIT | UNIT_SUB, UNIT_SUB).await?)
         }
         request::GET_SYSTEM_TOPIC_LIST_FROM_NS => {
-            let cluster = front.edge().cluster(&context).await?;
+            let cluster = front.edge().router().cluster(&context).await?;
             done(
                 request,
                 &TopicList { topic_list: builtin::system_names(&cluster.name, cluster.groups.keys()) },
@@ -101,7 +100,7 @@ fn done(request: &Frame, body: &impl Body) -> Result<Frame, Refusal> {
 }
 
 async fn route(front: &Front, context: &CallContext, topic: &str) -> Result<TopicRoute, Refusal> {
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let mut route = TopicRoute::default();
     for hosted in builtin::route(front, context, topic).await? {
         let Some(view) = cluster.groups.get(&hosted.group) else { continue };
@@ -119,7 +118,7 @@ async fn route(front: &Front, context: &CallContext, topic: &str) -> Result<Topi
 }
 
 async fn cluster(front: &Front, context: &CallContext) -> Result<ClusterInfo, Refusal> {
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let mut brokers = BTreeMap::new();
     for (name, view) in &cluster.groups {
         let members = front.by_broker_id(view).into_iter();
@@ -155,7 +154,7 @@ fn sys_flag(topic: &TopicDescription) -> i32 {
 
 /// Returns the topics of all broker groups whose `topicSysFlag` has the value `bits` under `mask`.
 async fn list(front: &Front, context: &CallContext, mask: u32, bits: u32) -> Result<TopicList, Refusal> {
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let asked: Vec<_> = cluster.groups.keys().map(|group| topics::all(front, group, context)).collect();
     let is_wanted = |topic: &TopicDescription| sys_flag(topic).cast_unsigned() & mask == bits;
     let mut names = BTreeSet::new();

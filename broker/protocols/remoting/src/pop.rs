@@ -31,15 +31,13 @@ use ledgermq_common::names::excerpt;
 use ledgermq_common::{
     ConsumerGroupName, GroupName, QueueId, QueueOffset, ReceiptHandle, TopicName, features, rocketmq_names,
 };
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::consumption::{FindDelivery, InitOffsets};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    AckEntry, ChangeInvisible, Code, Delivered, Filter, ReceiveOptions, ReceiveRequest, Received, Refused,
+use ledgermq_edge::consume::receive::OnOutage;
+use ledgermq_edge::policy::response_budget::Charge;
+use ledgermq_edge::request::consumption::{FindDelivery, InitOffsets};
+use ledgermq_edge::request::{
+    AckEntry, Arrival, CallContext, ChangeInvisible, Code, Delivered, Filter, ReceiveOptions, ReceiveRequest,
+    Received, Refused, validate,
 };
-use ledgermq_edge::receive::OnOutage;
-use ledgermq_edge::response_budget::Charge;
-use ledgermq_edge::validate;
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::bodies::{AckBatch, Body as _};
 use ledgermq_remoting::codes::response;
@@ -127,7 +125,8 @@ async fn check_queue(
     let context = connection.context(request, ANSWER_TIME);
     topic_config::check_exists(front, &context, group, &topic).await?;
     let Ok(queue) = u32::try_from(asked.queue_id) else { return Ok(()) };
-    match front.edge().known_topic(&context, group, &topic).await.map(|topic| topic.read_queues()) {
+    match front.edge().metadata().known_topic(&context, group, &topic).await.map(|topic| topic.read_queues())
+    {
         Some(queues) if queue >= queues => {
             let remark = format!("queueId is {queue}; topic \"{topic}\" has {queues} read queues in {group}");
             Err(topic_config::invalid_parameter(request, remark))
@@ -151,7 +150,7 @@ async fn start(
     }
     let from_end = asked.init_mode != INIT_MODE_MIN;
     let init = InitOffsets { consumer_group: of.0.clone(), topic: of.1.clone(), from_end };
-    front.edge().init_offsets(group, &connection.context(request, ANSWER_TIME), init).await?;
+    front.edge().consumer().init_offsets(group, &connection.context(request, ANSWER_TIME), init).await?;
     connection.set_popping(of);
     Ok(())
 }
@@ -197,8 +196,8 @@ async fn receive(
     let in_queue_order = asked.is_ordered == Some(true);
     // An older leader would ignore the option, and deliver out of order.
     if in_queue_order
-        && !front.edge().consumer_group(&context, &consumer_group).await.fifo
-        && !front.edge().all_know(&context, group, features::GROUP_OPTIONS).await?
+        && !front.edge().consumer().consumer_group(&context, &consumer_group).await.fifo
+        && !front.edge().router().all_know(&context, group, features::GROUP_OPTIONS).await?
     {
         return Err(illegal(format!(
             "order is true, and consumer group {consumer_group} is not FIFO; run `mqadmin updateSubGroup -o \
@@ -222,7 +221,8 @@ async fn receive(
         // An empty response would say that the topic is empty, where the leader was only slow.
         reader.on_outage = OnOutage::Error;
     }
-    let received = front.edge().receive_of(&context, std::slice::from_ref(group), receive, reader).await;
+    let received =
+        front.edge().consumer().receive_of(&context, std::slice::from_ref(group), receive, reader).await;
     received.map_err(|refused| match refused.code {
         Code::MessageNotFound => Refusal::new(response::NO_PERMISSION, refused.message),
         Code::TooManyRequests => Refusal::new(response::POLLING_FULL, refused.message),
@@ -390,7 +390,7 @@ async fn acknowledge(
 ) -> Result<(), Refusal> {
     let entry = |handle| AckEntry { handle, message_id: String::new(), lite_topic: None };
     let entries = handles.into_iter().map(entry).collect();
-    let acked = front.edge().ack(context, topic, consumer_group, entries).await;
+    let acked = front.edge().consumer().ack(context, topic, consumer_group, entries).await;
     acked.into_iter().try_for_each(|(_, acked)| acked).map_err(Refusal::from)
 }
 
@@ -414,9 +414,9 @@ pub async fn change_invisible(
         suspend: request.ext.get("suspend") == Some("true"),
         lite_topic: None,
     };
-    let renewed = front.edge().change_invisible(&context, change).await?;
+    let renewed = front.edge().consumer().change_invisible(&context, change).await?;
     let answer = ChangeInvisibleAnswer {
-        pop_ms: signed(front.edge().now().get()),
+        pop_ms: signed(front.edge().router().now().get()),
         invisible_ms: asked.invisible_ms,
         revive_queue_id: mark(&renewed),
     };
@@ -440,7 +440,7 @@ async fn handle(
         offset: QueueOffset(u64::try_from(receipt.queue_offset).map_err(malformed)?),
         mark: u32::try_from(receipt.revive_queue_id).map_err(malformed)?,
     };
-    Ok(front.edge().find_delivery(group, context, find).await?)
+    Ok(front.edge().consumer().find_delivery(group, context, find).await?)
 }
 
 fn mark(handle: &ReceiptHandle) -> i32 {

@@ -14,8 +14,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use ledgermq_common::{ConsumerGroupName, QueueOffset, ResetMark};
-use ledgermq_edge::group_call::CommittedOffset;
-use ledgermq_edge::offsets::QueueOf;
+use ledgermq_edge::request::{CommittedOffset, QueueOf};
 use tokio::time::Instant;
 
 /// Push consumers take 10 s to follow a reset, and commit their old offset meanwhile.

@@ -27,9 +27,8 @@ use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::names::{RETRY_TOPIC_PREFIX, excerpt};
 use ledgermq_common::topic_config::perm;
 use ledgermq_common::{GroupName, QueueId, TopicName, features, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Refused, Stored, StoredAs};
-use ledgermq_edge::send_gate::Admitted;
+use ledgermq_edge::policy::admission::Admitted;
+use ledgermq_edge::request::{CallContext, Code, Refused, Stored, StoredAs};
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::Frame;
@@ -99,7 +98,13 @@ impl Checked {
 
     async fn store(&self, front: &Front, group: &GroupName, messages: Vec<Message>) -> Outcome {
         let (context, messages) = (self.context(), Arc::new(messages));
-        outcome(front.edge().send_to(&context, &[&self.admitted], group, &self.topic, &messages, 0).await)
+        outcome(
+            front
+                .edge()
+                .producer()
+                .send_to(&context, &[&self.admitted], group, &self.topic, &messages, 0)
+                .await,
+        )
     }
 }
 
@@ -265,7 +270,12 @@ async fn store(
             joined = sends.iter().map(|send| &send.admitted).collect();
             &joined
         };
-        match front.edge().send_to(&first.context(), admitted, group, &first.topic, messages, 0).await {
+        match front
+            .edge()
+            .producer()
+            .send_to(&first.context(), admitted, group, &first.topic, messages, 0)
+            .await
+        {
             alone if sends.len() == 1 => return vec![outcome(alone)],
             Ok(Some(stored)) => return stored.into_iter().map(|stored| Ok(vec![stored])).collect(),
             Err(late) if matches!(late.code, Code::HaNotAvailable | Code::ProxyTimeout) => {
@@ -319,7 +329,7 @@ async fn route<'r>(
     let names = if request.code == request::SEND_MESSAGE { Names::Words } else { Names::Letters };
     let mut header = SendRequest::read_as(names, &request.ext)?;
     check_broker_name(group, header.broker_name.as_deref())?;
-    let admitted = front.edge().admit_send()?;
+    let admitted = front.edge().producer().admit_send()?;
     let mut context = connection.context(request, ANSWER_TIME);
     // It was let in for the retry topic.
     let is_dead_letter = members::give_up(front, group, &context, &mut header).await?;
@@ -345,7 +355,7 @@ async fn route<'r>(
 
     builtin::prepare_send(front, &context, group, topic.as_str()).await?;
     let queues = queues_if_new(front, &context, group, &topic, &header).await?;
-    let description = front.edge().topic_in(&context, group, &topic, queues).await?;
+    let description = front.edge().metadata().topic_in(&context, group, &topic, queues).await?;
     let mut queue =
         topic_config::send_queue(front, &context, request, group, &description, header.queue_id).await?;
     if let Some(priority) = priority.filter(|_| description.message_type == MessageType::Priority) {
@@ -367,7 +377,7 @@ impl Routed {
         request: &Frame,
         sent: Vec<Sent>,
     ) -> Result<Vec<Message>, Refusal> {
-        let cluster = &front.edge().cluster(&self.send.context).await?.name;
+        let cluster = &front.edge().router().cluster(&self.send.context).await?.name;
         let of = Request {
             topic: &self.send.topic,
             topic_type: self.topic_type,
@@ -380,7 +390,7 @@ impl Routed {
             peer: connection.peer(),
             born_host: connection.peer_text(),
             opaque: request.opaque,
-            now: front.edge().now(),
+            now: front.edge().router().now(),
         };
         let mut messages = Vec::with_capacity(sent.len());
         for (index, sent) in sent.into_iter().enumerate() {
@@ -414,7 +424,7 @@ fn read_batch(topic: &TopicName, request: &Frame) -> Result<Vec<Sent>, Refusal> 
 }
 
 pub async fn check_level(front: &Front, context: &CallContext, group: &GroupName) -> Result<(), Refusal> {
-    if front.edge().all_know(context, group, features::REMOTING).await? {
+    if front.edge().router().all_know(context, group, features::REMOTING).await? {
         return Ok(());
     }
     let remark = format!(
@@ -440,7 +450,7 @@ async fn queues_if_new(
     if template == TEMPLATE_TOPIC || template.is_empty() {
         return Ok(asked.map(|asked| asked.min(front.edge().topology().default_queues())));
     }
-    if Box::pin(front.edge().known_topic(context, group, topic)).await.is_some() {
+    if Box::pin(front.edge().metadata().known_topic(context, group, topic)).await.is_some() {
         return Ok(None);
     }
     let hosted = Box::pin(builtin::route(front, context, template)).await.unwrap_or_default();

@@ -30,6 +30,6 @@ pub async fn recall(front: &Front, connection: &Connection, request: &Frame) -> 
         .map_err(|error| Refusal::new(response::MESSAGE_ILLEGAL, error.to_string()))?;
     let handle = RecallHandle::parse(&asked.recall_handle)?;
     let context = connection.context(request, ANSWER_TIME);
-    let message_id = front.edge().recall(&context, topic, &handle.message).await?;
+    let message_id = front.edge().producer().recall(&context, topic, &handle.message).await?;
     Ok(request.answer(response::SUCCESS).with_header(&RecallAnswer { message_id }))
 }

@@ -14,9 +14,10 @@
 //!
 //! The remark goes to the user: it names field, value and limit.
 
+use std::time::Duration;
+
 use ledgermq_admin::{self as admin, ErrorKind};
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{CallFailed, Code, Refused};
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::bodies::BodyError;
 use ledgermq_remoting::codes::{known, request, response};
@@ -27,11 +28,13 @@ pub struct Refusal {
     /// Of [`response`].
     pub code: i32,
     pub remark: String,
+    /// The retry delay, if a `pace` rule of a quota rejected a send.
+    pub retry_after: Option<Duration>,
 }
 
 impl Refusal {
     pub fn new(code: i32, remark: impl Into<String>) -> Self {
-        Self { code, remark: remark.into() }
+        Self { code, remark: remark.into(), retry_after: None }
     }
 
     /// A request that this port does not answer.
@@ -99,8 +102,8 @@ impl From<BodyError> for Refusal {
     }
 }
 
-impl From<ledgermq_edge::response_budget::Exhausted> for Refusal {
-    fn from(exhausted: ledgermq_edge::response_budget::Exhausted) -> Self {
+impl From<ledgermq_edge::policy::response_budget::Exhausted> for Refusal {
+    fn from(exhausted: ledgermq_edge::policy::response_budget::Exhausted) -> Self {
         Refused::from(exhausted).into()
     }
 }
@@ -117,14 +120,15 @@ impl From<Refused> for Refusal {
             Code::TopicNotFound => response::TOPIC_NOT_EXIST,
             Code::ConsumerGroupNotFound => response::SUBSCRIPTION_GROUP_NOT_EXIST,
             Code::Forbidden | Code::Unauthorized => response::NO_PERMISSION,
-            Code::TooManyRequests if refused.throttled().is_some() => response::FLOW_CONTROL,
+            Code::TooManyRequests if refused.throttled.is_some() => response::FLOW_CONTROL,
             Code::TooManyRequests if refused.is_disk_full() => response::SERVICE_NOT_AVAILABLE,
             Code::TooManyRequests => response::SYSTEM_BUSY,
             Code::HaNotAvailable | Code::ProxyTimeout | Code::InternalServerError => response::SYSTEM_ERROR,
             // Whatever else is refused is a fault of the request, and comes again with it.
             _ => response::MESSAGE_ILLEGAL,
         };
-        Self::new(code, refused.message)
+        let retry_after = refused.throttled.filter(|by| by.is_paced).map(|by| by.retry_after);
+        Self { code, remark: refused.message, retry_after }
     }
 }
 

@@ -52,7 +52,7 @@ pub async fn reply(
     let names = if request.code == request::SEND_REPLY_MESSAGE { Names::Words } else { Names::Letters };
     let mut header = SendRequest::read_as(names, &request.ext)?;
     let mut properties = Properties::parse(header.properties.as_deref().unwrap_or_default())?;
-    properties.set(Properties::PUSH_REPLY_TIME, &front.edge().now().get().to_string())?;
+    properties.set(Properties::PUSH_REPLY_TIME, &front.edge().router().now().get().to_string())?;
     if is_of_version_5(request) {
         properties.set(Properties::REGION, REGION)?;
         properties.set(Properties::TRACE_ON, "true")?;
@@ -73,7 +73,7 @@ pub async fn reply(
     let times = PushReplyFields {
         born_host: connection.peer().to_string(),
         store_host: front.store_host(group, connection).to_string(),
-        store_ms: signed(front.edge().now().get()),
+        store_ms: signed(front.edge().router().now().get()),
     };
     times.write(&mut ext);
     let question = AskClientRequest {
@@ -87,7 +87,7 @@ pub async fn reply(
     // An asker is connected to the broker groups of its own topics, which need not be that of the answer.
     let context = connection.context(request, ANSWER_TIME);
     let admin = Command::new(&broker.admin, &context, request).query()?;
-    let cluster = front.edge().cluster(&context).await?;
+    let cluster = front.edge().router().cluster(&context).await?;
     let others = cluster.groups.keys().filter(|other| *other != group);
     for group in std::iter::once(group).chain(others) {
         let question = AskClientRequest { group: group.to_string(), ..question.clone() };

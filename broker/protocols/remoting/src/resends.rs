@@ -24,8 +24,7 @@ use std::time::Duration;
 use ledgermq_common::GroupName;
 use ledgermq_common::message::Message;
 use ledgermq_common::remoting_fields::set_system_property;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{GroupRequest, GroupResponse, Stored, StoredAs};
+use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse, Stored, StoredAs};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as OperationResult;
 use ledgermq_proto::admin::query_messages_request::By;
@@ -274,7 +273,7 @@ pub async fn is_retry(
     };
     let period = sent..=sent + FAILURE_WITHIN;
     front.resends().broke_within(sender, &period)
-        || front.edge().lost_node_within(&front.living().outages, period).await
+        || front.edge().router().lost_node_within(&front.living().outages, period).await
 }
 
 /// The messages of one request are stored together, in one queue.
@@ -303,7 +302,7 @@ async fn copies(
     };
     let request =
         GroupRequest::Operation(GroupOperation { operation: Some(Operation::QueryMessages(query)) });
-    match front.edge().call(group, &context.by_this_node(), &request).await {
+    match front.edge().router().call(group, &context.by_this_node(), &request).await {
         Ok(GroupResponse::Operation(GroupOperationResult {
             result: Some(OperationResult::Messages(page)),
         })) => page.messages,

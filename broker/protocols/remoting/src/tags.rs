@@ -1,7 +1,7 @@
 //! Filters of type TAG. Clients apply the filter again to what they receive, so the rule must be RocketMQ's own.
 
-use ledgermq_edge::group_call::Filter;
-use ledgermq_edge::validate::{Invalid, filter_length, tag_filter};
+use ledgermq_edge::request::Filter;
+use ledgermq_edge::request::validate::{Invalid, filter_length, tag_filter};
 
 /// Only `||` separates tags, and each is trimmed as Java trims. Only the empty text and `*` alone match every
 /// message; among tags or blanks, `*` is a tag like any other.

@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use ledgermq_common::{GroupName, QueueId, TopicName, rocketmq_names};
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{DescribeTopic, GroupRequest, GroupResponse, Refused, TopicDescription};
-use ledgermq_edge::topology::TopicKnowledge;
+use ledgermq_edge::request::topology::TopicKnowledge;
+use ledgermq_edge::request::{
+    CallContext, CallFailed, DescribeTopic, GroupRequest, GroupResponse, Refused, TopicDescription,
+};
 use ledgermq_remoting::codes::response;
 use ledgermq_remoting::frame::Frame;
 use tokio::time::{Instant, sleep};
@@ -73,13 +73,13 @@ pub async fn check_exists(
     if !matches!(front.edge().topology().topic(group, name), TopicKnowledge::Absent) {
         return Ok(());
     }
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let is_built_in = crate::builtin::describe(front, &cluster.name, group, name, None).is_some();
     // This replica may be behind. Without a leader, the read itself decides what the client gets.
     if is_built_in || !matches!(Box::pin(stored(front, context, group, name)).await, Ok(None)) {
         return Ok(());
     }
-    Err(ledgermq_edge::codes::topic_not_found(name.as_str()).into())
+    Err(ledgermq_edge::request::topic_not_found(name.as_str()).into())
 }
 
 /// Waits briefly until the routes of this node show a change that has been committed: a tool reads the route next.
@@ -126,7 +126,7 @@ pub async fn described(
     group: &GroupName,
     request: GroupRequest,
 ) -> Result<Vec<TopicDescription>, Refusal> {
-    match front.edge().call(group, context, &request).await? {
+    match front.edge().router().call(group, context, &request).await? {
         GroupResponse::Topics(topics) => Ok(topics),
         GroupResponse::Refused(refused) => Err(refused.into()),
         _ => Err(Refused::from(CallFailed::WrongAnswer { group: group.clone() }).into()),

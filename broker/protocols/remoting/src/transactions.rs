@@ -27,12 +27,12 @@ use bytes::BytesMut;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::remoting_fields::system_property;
 use ledgermq_common::{GroupName, PhysicalOffset, TopicName, TransactionId, rocketmq_names};
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{ClientTermination, Delivered, GroupRequest, GroupResponse, Refused};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::transactions::{Decision, DecisionSource, EndTransaction, TransactionCheck};
+use ledgermq_edge::request::{
+    CallContext, CallFailed, ClientTermination, Delivered, GroupRequest, GroupResponse, Refused,
+};
 use ledgermq_edge::sessions::{Channel, Event, Role, Sink};
-use ledgermq_edge::transactions::{Decision, DecisionSource, EndTransaction, TransactionCheck};
-use ledgermq_edge::users::Intent;
 use ledgermq_proto::admin::ListTransactionsRequest;
 use ledgermq_remoting::FieldError;
 use ledgermq_remoting::codes::{request, response};
@@ -98,7 +98,7 @@ pub(crate) fn connection_closed(front: &Front, connection: &Connection) {
         CallContext { client_id: connection.peer_text().to_owned(), ..CallContext::internal(ANSWER_TIME) };
     tokio::spawn(async move {
         let closed = GroupRequest::ClientTermination(ClientTermination { consumer_group: None });
-        if let Err(failed) = front.edge().call(&group, &context, &closed).await {
+        if let Err(failed) = front.edge().router().call(&group, &context, &closed).await {
             tracing::debug!(%group, %failed, "failed to report a closed connection to the leader");
         }
         drop(permit);
@@ -124,7 +124,7 @@ async fn try_end(
     let context = connection.context(request, if request.is_one_way() { END_TIME } else { ANSWER_TIME });
     let id = transaction(front, group, &context, &asked).await?;
     let topic = topic_to_judge(front, &context, &asked, &id).await?;
-    front.edge().end_transaction(&context, EndTransaction { id, topic, decision, source }).await?;
+    front.edge().producer().end_transaction(&context, EndTransaction { id, topic, decision, source }).await?;
     Ok(request.answer(response::SUCCESS))
 }
 
@@ -146,8 +146,13 @@ async fn topic_to_judge(
             Err(error) => Err(Refusal::new(response::MESSAGE_ILLEGAL, error.to_string())),
         };
     }
-    let group = front.edge().group_of_transaction(context, id).await?;
-    match front.edge().call(&group, &context.by_this_node(), &GroupRequest::ShowTransaction(*id)).await? {
+    let group = front.edge().producer().group_of_transaction(context, id).await?;
+    match front
+        .edge()
+        .router()
+        .call(&group, &context.by_this_node(), &GroupRequest::ShowTransaction(*id))
+        .await?
+    {
         GroupResponse::Transaction(shown) => {
             let topic = shown.transaction.unwrap_or_default().topic;
             guard.authorize(context, [Intent::Produce(&topic)])?;
@@ -189,7 +194,7 @@ pub(crate) async fn id_of_half(
     half: PhysicalOffset,
     message_id: &str,
 ) -> Result<TransactionId, Refusal> {
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let group =
         cluster.groups.get(group).ok_or_else(|| CallFailed::UnknownGroup { group: group.to_string() });
     let group = group.map_err(Refused::from)?.id;
@@ -202,9 +207,9 @@ impl Front {
         let channel = self.shared.transactions.channel.get_or_init(|| {
             let front = Arc::downgrade(&self.shared);
             // The leader must be able to tell the nodes apart by this id.
-            let client_id = format!("rocketmq-4@{}@{:p}", self.edge().now(), front.as_ptr());
+            let client_id = format!("rocketmq-4@{}@{:p}", self.edge().router().now(), front.as_ptr());
             let context = CallContext { client_id, ..CallContext::internal(Duration::ZERO) };
-            self.edge().open_channel(&context, ProducerGroups(front))
+            self.edge().clients().open_channel(&context, ProducerGroups(front))
         });
         channel.record_half_message(topic);
     }
@@ -238,18 +243,20 @@ async fn topics_to_check(
     group: &GroupName,
     context: &CallContext,
 ) -> Result<Vec<TopicName>, Refused> {
-    let listed = front.edge().list_topics(context, group, "", LOOK_TOPICS_MAX).await?;
+    let listed = front.edge().metadata().list_topics(context, group, "", LOOK_TOPICS_MAX).await?;
     let pages = if listed.len() < LOOK_TOPICS_MAX { 0 } else { LOOK_TRANSACTION_PAGES_MAX };
     let mut topics: Vec<_> =
         listed.into_iter().filter(|topic| topic.takes_halves()).map(|topic| topic.name).collect();
     let mut after = String::new();
     for _ in 0..pages {
         let request = ListTransactionsRequest { after, max: 1_000, ..ListTransactionsRequest::default() };
-        let page = match front.edge().call(group, context, &GroupRequest::ListTransactions(request)).await? {
-            GroupResponse::Transactions(page) => page.transactions,
-            GroupResponse::Refused(refused) => return Err(refused),
-            _ => return Err(CallFailed::WrongAnswer { group: group.clone() }.into()),
-        };
+        let page =
+            match front.edge().router().call(group, context, &GroupRequest::ListTransactions(request)).await?
+            {
+                GroupResponse::Transactions(page) => page.transactions,
+                GroupResponse::Refused(refused) => return Err(refused),
+                _ => return Err(CallFailed::WrongAnswer { group: group.clone() }.into()),
+            };
         let Some(last) = page.last() else { break };
         after = last.transaction_id.clone();
         topics.extend(page.iter().filter_map(|open| TopicName::parse(&open.topic).ok()));

@@ -19,12 +19,10 @@ use std::time::Duration;
 use ledgermq_admin::{Error, ErrorKind, Result};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, Term};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::edge::answer_by;
-use ledgermq_edge::errand::{Errand, Failed};
-use ledgermq_edge::forward::link::LinkError;
-use ledgermq_edge::group_call::NotExecuted;
-use ledgermq_edge::topology::{GroupView, MemberView};
+use ledgermq_edge::request::topology::{GroupView, MemberView};
+use ledgermq_edge::request::{CallContext, NotExecuted, answer_by};
+use ledgermq_edge::routing::attempt::{Errand, Failed};
+use ledgermq_edge::routing::forward::link::LinkError;
 use ledgermq_grpc::admin::error_of;
 use ledgermq_proto::admin::admin_client::AdminClient;
 use tokio::time::Instant;
@@ -80,7 +78,7 @@ pub async fn execute<A: AtLeader>(
     if was_relayed {
         return command.by_this_node().await;
     }
-    edge.reach(&command, deadline).await?
+    edge.router().reach(&command, deadline).await?
 }
 
 /// Returns once this replica is known to lead, and has applied all that was acknowledged.

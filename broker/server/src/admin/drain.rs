@@ -3,7 +3,7 @@
 use ledgermq_admin::node::DrainAction;
 use ledgermq_admin::{Error, Result};
 use ledgermq_edge::Edge;
-use ledgermq_edge::drain::Successor;
+use ledgermq_edge::routing::drain::Successor;
 use ledgermq_grpc::admin::error_of;
 use ledgermq_proto::admin::{DrainNodeRequest, DrainNodeResponse};
 use tonic::Code;
@@ -26,7 +26,9 @@ pub async fn run(
             tracing::info!("the drain is cancelled: routes and gateways use this node again");
         }
     } else if action == DrainAction::Set {
-        if !node.config().listen.remoting.is_empty() && edge.successor(node.id()).await == Successor::None {
+        if !node.config().listen.remoting.is_empty()
+            && edge.router().successor(node.id()).await == Successor::None
+        {
             return Err(Error::failed_precondition(format!(
                 "node {id} cannot be drained: no other member of its broker groups serves RocketMQ 4 clients. \
                  Start or undrain one first"

@@ -8,8 +8,7 @@ use ledgermq_admin::HISTORY_STEP_MS;
 use ledgermq_common::clock::Clock as _;
 use ledgermq_common::{GroupName, features};
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{GroupRequest, GroupResponse};
+use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Outcome;
 use ledgermq_proto::admin::inspection::Kind;
@@ -61,7 +60,7 @@ async fn copy(edge: &Edge, group: &GroupName, history: &History) {
         let inspection = Inspection { kind: Some(Kind::CopySamples(history.newest_ms())) };
         let request =
             GroupRequest::Operation(GroupOperation { operation: Some(Operation::Inspect(inspection)) });
-        let copied = match edge.call(group, &context, &request).await {
+        let copied = match edge.router().call(group, &context, &request).await {
             Ok(GroupResponse::Operation(GroupOperationResult {
                 result: Some(Outcome::Inspected(copied)),
             })) => copied,

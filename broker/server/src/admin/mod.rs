@@ -29,7 +29,7 @@ use ledgermq_admin::node::{
 use ledgermq_admin::{AdminService, Result};
 use ledgermq_common::GroupName;
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 
 pub use self::history::keep_history;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ledgermq_edge::forward::channel::open_channel;
+use ledgermq_edge::routing::forward::channel::open_channel;
 use ledgermq_grpc::admin::node_status_request;
 use ledgermq_proto::admin::NodeStatusResponse;
 use ledgermq_proto::admin::admin_client::AdminClient;

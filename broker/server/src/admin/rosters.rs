@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::GroupId;
-use ledgermq_edge::forward::channel::open_channel;
+use ledgermq_edge::routing::forward::channel::open_channel;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::forward::KnownGroups;

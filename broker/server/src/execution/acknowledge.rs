@@ -12,9 +12,8 @@
 use std::sync::Arc;
 
 use ledgermq_common::{ConsumerGroupName, ReceiptHandle, TopicName, features};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::consumption::FindDelivery;
-use ledgermq_edge::group_call::{Ack, ChangeInvisible, Code, GroupResponse, Refused};
+use ledgermq_edge::request::consumption::FindDelivery;
+use ledgermq_edge::request::{Ack, ChangeInvisible, Code, GroupResponse, Refused, topic_not_found};
 use ledgermq_state::{
     self as state, AckEntry, AckMessages, Answer, ChangeOutcome, Command, ConsumerGroupView, DeliveryEpoch,
     DeliveryOutcome, TopicView,

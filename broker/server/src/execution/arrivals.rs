@@ -5,7 +5,7 @@
 //! for longer than the first lease lasts; afterwards the renewal itself is the proof.
 
 use hashbrown::{HashMap, HashSet};
-use ledgermq_edge::validate::AUTO_RENEW_LEASE_MS;
+use ledgermq_edge::request::validate::AUTO_RENEW_LEASE_MS;
 use ledgermq_state::DeliveryEpoch;
 use parking_lot::Mutex;
 use std::time::Duration;

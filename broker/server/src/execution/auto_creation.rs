@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ledgermq_common::{ConsumerGroupName, Term, TopicName, features};
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::{
     Answer, Command, ConsumerGroupId, ConsumerGroupSettings, ConsumerGroupView, CreateConsumerGroup,
     ExpireConsumerGroups, TopicSettings,

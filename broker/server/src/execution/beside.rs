@@ -1,7 +1,7 @@
 //! Where work runs that reads mapped files and every queue: not on a thread that serves requests. A simulation
 //! has no other threads, and does it in place.
 
-use ledgermq_edge::group_call::NotExecuted;
+use ledgermq_edge::request::NotExecuted;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beside {

@@ -23,8 +23,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_edge::group_call::GroupResponse;
-use ledgermq_edge::transactions::{
+use ledgermq_edge::request::GroupResponse;
+use ledgermq_edge::request::transactions::{
     AskedTransaction, AwaitTransactionChecks, CHECKS_PER_ANSWER_MAX, ProducerHash, TransactionCheck,
 };
 use ledgermq_state::{

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ledgermq_common::times::date_of;
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::group_call::{Code, GiveUp, GivenUp, GroupResponse, Refused};
+use ledgermq_edge::request::{Code, GiveUp, GivenUp, GroupResponse, Refused};
 use ledgermq_state::{
     AckEntry, AckMessages, Answer, Command, ConsumerGroupId, DeadLetter, DeadLetterReason, DeadLetterRecord,
     DeliveryEpoch, DeliveryOutcome, DeliveryState, EndedDelivery, GroupMode, IndexEntry, Letter,

@@ -5,7 +5,7 @@ use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::remoting_fields::{DELAY_LEVEL, ORIGIN_OFFSET, set_system_property, system_property};
 use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_common::{QueueId, QueueOffset, TopicName, features};
-use ledgermq_edge::group_call::{DeadLetterOrigin, Delivered, DeliveryLease};
+use ledgermq_edge::request::{DeadLetterOrigin, Delivered, DeliveryLease};
 use ledgermq_state::{DeadLetterReason, StoredMessage};
 
 use super::hosted_group::HostedGroup;

@@ -11,8 +11,7 @@
 //! TOO_MANY_REQUESTS: RocketMQ's clients wait before they try again after this code alone. Nothing is held
 //! here: how long a disk stays full, nobody knows.
 
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::refused::DISK_FULL;
+use ledgermq_edge::request::{Code, DISK_FULL, Refused};
 
 use super::hosted_group::HostedGroup;
 

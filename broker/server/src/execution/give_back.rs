@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::arrival::{Arrival, Fate};
+use ledgermq_edge::request::{Arrival, Fate};
 use ledgermq_state::{ChangeInvisible, Command, ConsumerGroupId, DeliveryEpoch, Granted, TopicId};
 use tokio::runtime::Handle;
 

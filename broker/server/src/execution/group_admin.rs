@@ -1,7 +1,7 @@
 //! Administrative operations on a consumer group: forbidding a topic, and clearing a group that has members.
 
 use ledgermq_common::{ConsumerGroupName, TopicName};
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
     Answer, ClearConsumerGroup, Command, ConsumerGroupView, FORBIDDEN_TOPICS_MAX, ForbidTopic, ResetId,

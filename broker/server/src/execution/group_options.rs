@@ -1,8 +1,8 @@
 //! The options of RocketMQ's subscription groups, on the leader: setting, listing and enforcing them.
 
 use ledgermq_common::limits::GROUP_DISPLAYED_BYTES_MAX;
-use ledgermq_edge::consumption::{self, GroupOptionsPage, ListGroupOptions};
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
+use ledgermq_edge::request::consumption::{self, GroupOptionsPage, ListGroupOptions};
+use ledgermq_edge::request::{Code, GroupResponse, Refused};
 use ledgermq_state::{Answer, Command, ConsumerGroupId, ConsumerGroupView, SetGroupOptions};
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};

@@ -30,9 +30,7 @@ use futures_util::future::{join_all, try_join_all};
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::{GroupName, QueueLayout, TopicName};
 use ledgermq_edge::Edge;
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, Refused};
+use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
@@ -230,7 +228,7 @@ async fn ask_drained(edge: &Edge, group: &GroupName, candidate: &DrainCandidate)
 async fn operate(edge: &Edge, group: &GroupName, operation: Operation) -> Result<Answered, NotNow> {
     let request = GroupRequest::Operation(wire::GroupOperation { operation: Some(operation) });
     let there = |why: String| NotNow::There { group: group.clone(), why };
-    match edge.call(group, &CallContext::internal(STEP_TIMEOUT), &request).await {
+    match edge.router().call(group, &CallContext::internal(STEP_TIMEOUT), &request).await {
         Ok(GroupResponse::Operation(wire::GroupOperationResult { result: Some(result) })) => Ok(result),
         Ok(GroupResponse::Refused(refused)) => Err(there(refused.to_string())),
         Ok(_) => Err(not_understood(group)),

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use ledgermq_common::clock::{Clock, UnixMillis};
 use ledgermq_common::delay_levels::DelayLevels;
 use ledgermq_common::{FeatureLevel, GroupId, GroupName, NodeId, QueueId, QueueOffset, Term, TopicName};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupResponse, Leadership, NotExecuted, Refused};
-use ledgermq_edge::quotas::Quotas;
+use ledgermq_edge::policy::quotas::Quotas;
+use ledgermq_edge::request::{
+    CallContext, Code, GroupResponse, Leadership, NotExecuted, Refused, topic_not_found,
+};
 use ledgermq_raft_store::{Group, ProposeError};
 use ledgermq_state::{
     Answer, BrokerState, Command, ConsumerGroupId, CreateTopic, RaiseFeatureLevel, Refusal, RequiredLevel,
@@ -30,10 +30,10 @@ use super::beside::Beside;
 use super::check_back::CheckBack;
 use super::clients::Liveness;
 use super::coordinator::Coordinator;
-use super::devices::Devices;
 use super::inspect::History;
 use super::lite::Told;
 use super::long_poll::LongPoll;
+use super::mqtt::Devices;
 use super::order_keys::OrderKeys;
 use super::progress::PullOffsets;
 use super::record_batches::opened::OpenedBatches;
@@ -115,7 +115,7 @@ pub struct HostedGroup {
     pub(super) told: Told,
     pub(super) devices: Devices,
     pub(super) coordinator: Coordinator,
-    pub(super) partition_groups: super::partition_groups::PartitionGroups,
+    pub(super) partition_groups: super::kafka::partition_groups::PartitionGroups,
     pub(super) usage: Usage,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) settings: Settings,

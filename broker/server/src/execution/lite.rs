@@ -17,10 +17,9 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use ledgermq_common::message::Message;
 use ledgermq_common::{QueueId, ReceiptHandle};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    self as asked, AwaitTakenLite, Code, GroupResponse, Refused, SyncLite, TakenLite,
+use ledgermq_edge::request::{
+    self as asked, AwaitTakenLite, CallContext, Code, GroupResponse, Refused, SyncLite, TakenLite,
+    topic_not_found,
 };
 use ledgermq_state::{
     self as state, Answer, ClientHash, Command, ConsumerGroupId, ExpireLite, LiteAction, LiteStart,

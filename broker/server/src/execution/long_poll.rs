@@ -21,7 +21,7 @@
 
 use std::time::Duration;
 
-use ledgermq_edge::group_call::NotExecuted;
+use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::Leadership;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};

@@ -15,9 +15,8 @@ use std::time::Duration;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::found::{self, HALF_TOPIC, PARKED_TOPIC};
-use ledgermq_edge::group_call::{Code, Delivered, Refused};
+use ledgermq_edge::request::wire::found::{self, HALF_TOPIC, PARKED_TOPIC};
+use ledgermq_edge::request::{Code, Delivered, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::find_messages::By;
 use ledgermq_state::{

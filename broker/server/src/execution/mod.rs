@@ -7,7 +7,7 @@
 //! | [`receive`] | Receive; [`subscriptions`] says what other members want, [`waiters`] holds the long polls, [`order_keys`] what is to be delivered in order |
 //! | [`acknowledge`] | Ack, ChangeInvisible, FindDelivery; [`shared_entries`] puts these and leases into few log entries |
 //! | [`transaction`] | EndTransaction, and what is different about half messages; [`check_back`] asks for those left open |
-//! | [`producers`] | Producer: producer ids and the transactions of record batches |
+//! | [`kafka::producers`] | Producer: producer ids and the transactions of record batches |
 //! | [`dead_letters`] | DeadLetter; messages delivered too often |
 //! | [`naming`] | topics, consumer groups; [`auto_creation`] limits and expires those that clients create |
 //! | [`offsets`] | Pull, and the offsets of queues and groups |
@@ -17,9 +17,9 @@
 //! | [`growth`] | more queues for a topic; drives and drains the generations of topics with order |
 //! | [`roster`] | nodes that are added to the group and removed |
 //! | [`coordinator`] | Coordinator: members, generations, queue locks and modes of consumer groups |
-//! | [`catalog`], [`partition_groups`] | the partition catalog; consumer groups that divide partitions, and their offsets |
+//! | [`catalog`], [`kafka`] | the partition catalog; consumer groups that divide partitions, and their offsets |
 //! | [`send_back`], [`new_groups`], [`group_options`] | SendBack; InitOffsets; SetGroupOptions, ListGroupOptions |
-//! | [`devices`] | Device: sessions of devices, their streams and retained messages |
+//! | [`mqtt`] | Device: sessions of devices, their streams and retained messages |
 //! | [`users`] | who the users are, and what administrators did |
 //! | [`quotas`] | the quota rules, and the buckets that brokers share |
 //! | [`timers`] | Recall, and what is different about delayed messages; fires what is due |
@@ -44,26 +44,26 @@ mod clients;
 mod coordinator;
 mod dead_letters;
 mod delivery;
-mod devices;
 mod disk_room;
 mod give_back;
 mod group_admin;
 mod group_options;
 mod growth;
+mod histories;
 mod hosted_group;
 mod inspect;
+mod kafka;
 mod lite;
 mod long_poll;
 mod message_find;
 mod message_query;
+mod mqtt;
 mod naming;
 mod new_groups;
 mod offsets;
 mod operations;
 mod order_keys;
-mod partition_groups;
 mod produce;
-mod producers;
 mod progress;
 mod quotas;
 mod receive;
@@ -95,11 +95,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ledgermq_common::{FeatureLevel, GroupName, NodeId, QueueId};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    Code, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted, Refused,
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::request::{
+    CallContext, Code, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted, Refused,
 };
-use ledgermq_edge::users::Guard;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -109,15 +108,15 @@ pub use beside::Beside;
 pub use check_back::check_transactions;
 pub use coordinator::sweep_consumer_groups;
 pub use dead_letters::bury_exhausted;
-pub use devices::keep_device_sessions;
 pub use growth::grow_topics;
+pub use histories::follow_histories;
 pub use hosted_group::{Consumption, Ended, EntryLimits, HostedGroup, Parts, Settings, TransactionSettings};
 pub use inspect::History;
+pub use kafka::partition_groups::coordinate_partition_groups;
+pub use kafka::producers::sweep_transactions;
 pub use lite::sweep_lite;
+pub use mqtt::keep_device_sessions;
 pub use naming::{consumer_group as describe_consumer_group, describe_view as describe_topic};
-pub use partition_groups::coordinate_partition_groups;
-pub use partition_groups::follow_histories;
-pub use producers::sweep_transactions;
 pub use records::Records;
 pub use renewal::renew_leases;
 pub use retention::{LastLook, RetentionSettings, keep_retention};
@@ -309,12 +308,12 @@ async fn carry_out(
         GroupRequest::TransactionsAsked(asked) => check_back::count(hosted, asked).await,
         GroupRequest::ListTransactions(list) => transaction::list(hosted, list),
         GroupRequest::ShowTransaction(id) => transaction::show(hosted, id),
-        GroupRequest::Producer(request) => producers::execute(hosted, request).await,
+        GroupRequest::Producer(request) => kafka::producers::execute(hosted, request).await,
         GroupRequest::DeadLetter(forward) => dead_letters::forward(hosted, forward).await,
         GroupRequest::Recall(recall) => timers::recall(hosted, recall).await,
         GroupRequest::Pull(pull) => offsets::pull(hosted, context, pull).await,
         GroupRequest::Offset(offset) => offsets::offset(hosted, offset).await,
-        GroupRequest::Device(request) => devices::execute(hosted, guard, context, request).await,
+        GroupRequest::Device(request) => mqtt::execute(hosted, guard, context, request).await,
         GroupRequest::SyncLite(sync) => lite::sync(hosted, context, sync).await,
         GroupRequest::AwaitTakenLite(wait) => lite::await_taken(hosted, wait).await,
         GroupRequest::StoreBatch(batch) => produce::store_batch(hosted, context, batch).await,
@@ -341,7 +340,7 @@ fn is_read_only(request: &GroupRequest) -> bool {
         | GroupRequest::DescribeConsumerGroup(_)
         | GroupRequest::ListTransactions(_)
         | GroupRequest::ShowTransaction(_) => true,
-        GroupRequest::Producer(request) => producers::is_read_only(request),
+        GroupRequest::Producer(request) => kafka::producers::is_read_only(request),
         GroupRequest::Operation(operation) => operations::is_read_only(operation),
         GroupRequest::Records(request) => record_batches::is_read_only(request),
         // These ask for the barrier themselves, when they are about to tell what they did not write.
@@ -504,17 +503,18 @@ fn name_of(request: &GroupRequest) -> &'static str {
         GroupRequest::TransactionsAsked(_) => "transactions_asked",
         GroupRequest::ListTransactions(_) => "list_transactions",
         GroupRequest::ShowTransaction(_) => "show_transaction",
-        GroupRequest::Producer(request) => producers::name_of(request),
+        GroupRequest::Producer(request) => kafka::producers::name_of(request),
         GroupRequest::DeadLetter(_) => "forward_message_to_dead_letter_queue",
         GroupRequest::Recall(_) => "recall_message",
         GroupRequest::Pull(_) => "pull_message",
         GroupRequest::Offset(_) => "offset",
-        GroupRequest::Device(request) => devices::name_of(request),
+        GroupRequest::Device(request) => mqtt::name_of(request),
         GroupRequest::SyncLite(_) => "sync_lite_subscription",
         GroupRequest::AwaitTakenLite(_) => "await_taken_lite",
         GroupRequest::StoreBatch(_) => "store_batch",
-        GroupRequest::Operation(_) => ledgermq_edge::partition_groups::operation_of(request)
-            .map_or("admin_operation", partition_groups::name_of),
+        GroupRequest::Operation(_) => {
+            request.partition_group_operation().map_or("admin_operation", kafka::partition_groups::name_of)
+        }
         GroupRequest::Records(request) => record_batches::name_of(request),
         GroupRequest::Coordinator(request) => coordinator::name_of(request),
         GroupRequest::SendBack(_) => "send_back",
@@ -526,7 +526,7 @@ fn name_of(request: &GroupRequest) -> &'static str {
 }
 
 fn outcome_of_refusal(refused: &Refused) -> &'static str {
-    if refused.throttled().is_some() { "throttled" } else { "process_request_failed" }
+    if refused.throttled.is_some() { "throttled" } else { "process_request_failed" }
 }
 
 fn outcome_of(result: &Result<GroupResponse, NotExecuted>) -> &'static str {

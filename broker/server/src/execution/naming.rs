@@ -1,10 +1,9 @@
 //! Topics and consumer groups on the leader: look them up, create, delete.
 
 use ledgermq_common::{ConsumerGroupName, QueueId, QueueLayout, TopicName};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{
+use ledgermq_edge::request::{
     Code, ConsumerGroupDescription, CreateTopic, DescribeTopic, FormerGeneration, GroupResponse, Placement,
-    Refused, TopicDescription,
+    Refused, TopicDescription, topic_not_found,
 };
 use ledgermq_proto::admin::show_topic_response::{self as wire, Consumption, Queue};
 use ledgermq_proto::admin::{ShowTopicResponse, Topic};

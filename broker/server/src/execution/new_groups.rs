@@ -7,8 +7,8 @@
 use std::sync::LazyLock;
 
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::consumption::InitOffsets;
-use ledgermq_edge::group_call::GroupResponse;
+use ledgermq_edge::request::GroupResponse;
+use ledgermq_edge::request::consumption::InitOffsets;
 use ledgermq_state::{GroupMode, ResetId, TopicId};
 
 use super::coordinator::check_level;

@@ -20,14 +20,11 @@ use std::time::Duration;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::RECEIVE_BATCH_MESSAGES_MAX;
 use ledgermq_common::{ConsumerGroupName, QueueId, QueueOffset, features};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::edge::answer_by;
-use ledgermq_edge::group_call::{
-    Code, CommitSuperseded, CommittedOffset, Delivered, GroupResponse, NotExecuted, OffsetQuery,
-    OffsetRequest, OffsetUpdate, PullRequest, Pulled, Refused,
+use ledgermq_edge::policy::quotas::{Consumer, Grant};
+use ledgermq_edge::request::{
+    CallContext, Code, CommitSuperseded, CommittedOffset, Delivered, GroupResponse, NotExecuted, OffsetQuery,
+    OffsetRequest, OffsetUpdate, PullRequest, Pulled, Refused, answer_by, topic_not_found,
 };
-use ledgermq_edge::quotas::{Consumer, Grant};
 use ledgermq_proto::admin as wire;
 use ledgermq_raft_store::group::BarrierError;
 use ledgermq_state::{

@@ -18,8 +18,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::{INVISIBLE_DURATION_MS_MAX, LITE_SUBSCRIPTIONS_PER_CLIENT_MAX};
 use ledgermq_common::remoting_fields::RemotingFields;
 use ledgermq_common::{ConsumerGroupName, QueueId, QueueOffset, TopicName};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
+use ledgermq_edge::request::{Code, GroupResponse, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
@@ -89,7 +88,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         Operation::AskDrained(_) | Operation::TraceMessage(_) | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) => false,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
-        Operation::PartitionGroup(of) => super::partition_groups::is_read_only(of),
+        Operation::PartitionGroup(of) => super::kafka::partition_groups::is_read_only(of),
         Operation::ChangeQuota(_) | Operation::WatchQuotas(_) | Operation::SyncQuotas(_) => false,
         Operation::SetConsumerGroup(_)
         | Operation::DeleteConsumerGroup(_)
@@ -116,7 +115,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
 
 pub async fn execute(
     hosted: &Arc<HostedGroup>,
-    context: &ledgermq_edge::context::CallContext,
+    context: &ledgermq_edge::request::CallContext,
     operation: &wire::GroupOperation,
 ) -> Result<GroupResponse, Ended> {
     let operation = operation.operation.as_ref().ok_or_else(|| {
@@ -221,7 +220,7 @@ pub async fn execute(
         Operation::ShowProgress(request) => Answered::Progress(progress::show(hosted, request)),
         Operation::Catalog(of) => Answered::Catalog(super::catalog::execute(hosted, of).await?),
         Operation::PartitionGroup(of) => {
-            Answered::PartitionGroup(super::partition_groups::execute(hosted, context, of).await?)
+            Answered::PartitionGroup(super::kafka::partition_groups::execute(hosted, context, of).await?)
         }
         Operation::TraceMessage(request) => Answered::Trace(trace::trace(hosted, request).await?),
         Operation::ReadUsers(request) => Answered::Users(users::read(hosted, request).await?),

@@ -14,7 +14,7 @@
 //! | the topic is compacted, and the edge has not chosen the queue by the key because it does not know that yet | the same |
 //! | as many bytes as may be are being appended | waits its turn ([`append_room`]); TOO_MANY_REQUESTS if that takes too long |
 //! | the disk is nearly full | a repeat gets its first answer; any other TOO_MANY_REQUESTS ([`disk_room`]) |
-//! | a quota is exceeded | paced or TOO_MANY_REQUESTS ([`ledgermq_edge::quotas`]); a repeat gets its first answer |
+//! | a quota is exceeded | paced or TOO_MANY_REQUESTS ([`ledgermq_edge::policy::quotas`]); a repeat gets its first answer |
 //! | the client has stopped waiting | not proposed: it would cost an fsync for nobody |
 //! | the message id is in the window | OK with the first place; nothing is stored again |
 //! | the same, but that message was recalled or rolled back | PRECONDITION_FAILED |
@@ -42,15 +42,13 @@ use ledgermq_common::limits::COMMAND_BYTES_MAX;
 use ledgermq_common::message::{BodyEncoding, Message};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{QueueId, TopicName, features};
-use ledgermq_edge::carriers::REPEATS_ONLY;
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    Code, GroupResponse, NotExecuted, Refused, SendRequest, StoreBatch, Stored, StoredAs,
+use ledgermq_edge::metadata::send_targets::REPEATS_ONLY;
+use ledgermq_edge::policy::quotas::Admission;
+use ledgermq_edge::produce::record_batches::packing;
+use ledgermq_edge::request::{
+    CallContext, Code, GroupResponse, NotExecuted, Refused, SendRequest, StoreBatch, Stored, StoredAs,
+    topic_not_found, validate,
 };
-use ledgermq_edge::quotas::Admission;
-use ledgermq_edge::record_batches::packing;
-use ledgermq_edge::validate;
 use ledgermq_state::{
     Answer, BatchPartlyStored, BatchTopic, Command, Generation, MessageType, NewHalf, Record, Refusal,
     SetMixedTopic, StoredAt, TopicId, TopicView, encode_append, encode_append_in_order, encode_batch,
@@ -419,7 +417,7 @@ fn check_topic(name: &TopicName, topic: &TopicView, sent: &[Sent<'_>]) -> Result
     let is_compacted = topic.config.is_compacted();
     to_store.try_for_each(|sent| {
         if is_compacted {
-            ledgermq_edge::keys::check_key(&topic.name, &sent.message.properties)?;
+            ledgermq_edge::produce::keys::check_key(&topic.name, &sent.message.properties)?;
         }
         super::topic_config::check_send(topic, sent.message.queue.filter(|_| has_chosen_queue(sent.message)))
     })

@@ -1,12 +1,11 @@
-//! The rules of the [quotas](ledgermq_edge::quotas), on the leader of the broker group that stores the users.
+//! The rules of the [quotas](ledgermq_edge::policy::quotas), on the leader of the broker group that stores the users.
 
 use std::time::Duration;
 
 use ledgermq_common::audit::{AuditEvent, Fields, fields, json};
 use ledgermq_common::quota::{InvalidQuota, QuotaLimits};
-use ledgermq_edge::context::DEADLINE_MS_MAX;
-use ledgermq_edge::group_call::{Code, GroupRequest, Refused};
-use ledgermq_edge::quotas::wire::{read_key, read_limits, write};
+use ledgermq_edge::policy::quotas::wire::{read_key, read_limits, write};
+use ledgermq_edge::request::{Code, DEADLINE_MS_MAX, GroupRequest, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_state::{Answer, ChangeQuota, Command, Deed, Refusal};

@@ -31,12 +31,11 @@ use std::time::Duration;
 
 use ledgermq_common::limits::RECEIVE_BATCH_MESSAGES_MAX;
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
-use ledgermq_edge::arrival::Arrival;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{
-    Code, Delivered, DeliveryLease, Filter, GroupResponse, NotExecuted, ReceiveRequest, Received, Refused,
+use ledgermq_edge::policy::quotas::{Consumer, Grant};
+use ledgermq_edge::request::{
+    Arrival, CallContext, Code, Delivered, DeliveryLease, Filter, GroupResponse, NotExecuted, ReceiveRequest,
+    Received, Refused,
 };
-use ledgermq_edge::quotas::{Consumer, Grant};
 use ledgermq_state::{
     self as state, Answer, AttemptHash, ClientHash, Command, ConsumerGroupView, Granted, HOLES_OF_QUEUE_MAX,
     IndexEntry, LeasePlan, QueueChoice, StoredMessage, TopicView,

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::limits::COMMAND_BYTES_MAX;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_raft_store::store::ReadError;
 use ledgermq_raft_store::{Group, StateMachine as _};
 use ledgermq_state::{

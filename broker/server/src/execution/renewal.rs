@@ -12,7 +12,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ledgermq_edge::validate::AUTO_RENEW_LEASE_MS;
+use ledgermq_edge::request::validate::AUTO_RENEW_LEASE_MS;
 use ledgermq_state::{Command, ExtendLeases, LeaseExtension, RenewableLease};
 use tokio::time::MissedTickBehavior;
 

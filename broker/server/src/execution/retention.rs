@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
-use ledgermq_edge::group_call::NotExecuted;
+use ledgermq_edge::request::NotExecuted;
 use ledgermq_state::{
     Answer, BrokerState, CarryPlan, Command, LogPins, Owed, Pinned, QueueSizes, ReleaseLog, TopicId,
     encode_carried,

@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use ledgermq_common::features;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::{Answer, Command, Roster, RosterNode};
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};

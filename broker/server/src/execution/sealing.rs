@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId, features};
-use ledgermq_edge::group_call::NotExecuted;
+use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::StateMachine as _;
 use ledgermq_state::{
     Answer, Command, Planning, RelocationError, RelocationLimits, SealError, SealLimits, SealStep, Sealer,

@@ -12,8 +12,8 @@
 
 use ledgermq_common::limits::WAITING_RETRIES_MAX;
 use ledgermq_common::names::{dead_letter_topic, retry_topic};
-use ledgermq_edge::consumption;
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
+use ledgermq_edge::request::consumption;
+use ledgermq_edge::request::{Code, GroupResponse, Refused};
 use ledgermq_state::{
     Answer, Command, DeadLetterReason, FailedMessage, NotSentBack, SendBack, SendBackOutcome, TakeRetries,
     TakenRetry,

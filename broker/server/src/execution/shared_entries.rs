@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use ledgermq_common::features;
-use ledgermq_edge::group_call::NotExecuted;
+use ledgermq_edge::request::NotExecuted;
 use ledgermq_state::{Answer, Command, encode_delivery_steps};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

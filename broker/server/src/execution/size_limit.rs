@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use ledgermq_common::PhysicalOffset;
-use ledgermq_edge::group_call::NotExecuted;
+use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::Retention;
 use ledgermq_state::ExpireMessages;
 

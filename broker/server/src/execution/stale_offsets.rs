@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::{ClientHash, ConsumerGroupId, TopicId};
 use parking_lot::Mutex;
 

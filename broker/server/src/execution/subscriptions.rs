@@ -29,7 +29,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ledgermq_common::Term;
-use ledgermq_edge::group_call::{Code, Filter, Refused};
+use ledgermq_edge::request::{Code, Filter, Refused};
 use ledgermq_state::{
     Answer, ClientHash, Command, ConsumerGroupId, LeftPlaces, OthersWant, SetFilters, StoredMessage,
     TagFilter, TopicId,

@@ -25,9 +25,9 @@ use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::Message;
 use ledgermq_common::recall_handle::RecallHandle;
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, GroupResponse, Recall, Refused, Stored, StoredAs};
-use ledgermq_edge::validate;
+use ledgermq_edge::request::{
+    Code, GroupResponse, Recall, Refused, Stored, StoredAs, topic_not_found, validate,
+};
 use ledgermq_state::{
     Answer, Command, FIRED_PER_ENTRY_MAX, FireTimers, Placed, RecallOutcome, RecallTimer, Record, Scheduled,
     StoredMessage, TimerState, TopicId,

@@ -15,8 +15,7 @@ use ledgermq_common::topic_config::{
     Values, WRITE_QUEUES, message_type, perm, validate,
 };
 use ledgermq_common::{FeatureLevel, QueueId, features};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
     Answer, Command, ConfigureTopic, KV_CONFIG_BYTES_MAX, MessageType, SetKvConfig, SetRevokedPerm,

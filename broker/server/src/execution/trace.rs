@@ -22,8 +22,7 @@ mod story;
 use std::sync::Arc;
 
 use ledgermq_common::LogIndex;
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, NotExecuted, Refused};
+use ledgermq_edge::request::{Code, NotExecuted, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_raft_store::Group;
 use ledgermq_raft_store::store::ReadError;

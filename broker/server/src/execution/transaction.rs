@@ -18,11 +18,11 @@ use ledgermq_common::remoting_fields::{
 };
 use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_common::{PhysicalOffset, TopicName};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Delivered, GroupResponse, Refused, Stored, StoredAs};
-use ledgermq_edge::protobuf::write_shown;
-use ledgermq_edge::transactions::{self as asked, ProducerHash};
+use ledgermq_edge::request::transactions::{self as asked, ProducerHash};
+use ledgermq_edge::request::wire::protobuf::write_shown;
+use ledgermq_edge::request::{
+    CallContext, Code, Delivered, GroupResponse, Refused, Stored, StoredAs, topic_not_found,
+};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::transaction::State;
 use ledgermq_state::{

@@ -8,8 +8,7 @@
 //! | the response to a publish is lost | the retry finds the transaction committed, and changes nothing |
 
 use ledgermq_common::transaction_id::TransactionId;
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::resolve_transaction_request::Action;
 use ledgermq_proto::admin::transaction_conflict::Kind;

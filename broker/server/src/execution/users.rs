@@ -1,4 +1,4 @@
-//! Users and what administrators did, on the leader of their home ([`ledgermq_edge::users`]).
+//! Users and what administrators did, on the leader of their home ([`ledgermq_edge::policy::users`]).
 //!
 //! | Bound | Value | Beyond it |
 //! |---|---|---|
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use ledgermq_access::{Change, Illegal, PolicyKind, Resource, UserKind, UserStatus};
 use ledgermq_common::features;
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::users::wire::{read_policy, read_rule, write, write_stored};
+use ledgermq_edge::policy::users::wire::{read_policy, read_rule, write, write_stored};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change as Asked;
 use ledgermq_state::{Answer, ChangeAccess, Command, Deed, NoteDeed};
@@ -86,7 +86,7 @@ pub async fn change(
     };
     // A replica of an older release could not read the command.
     if names_subject && hosted.state.feature_level() < features::DEVICE_SESSIONS {
-        return Err(ledgermq_edge::devices::below_level(&hosted.name).into());
+        return Err(ledgermq_edge::mqtt::below_level(&hosted.name).into());
     }
     let command = ChangeAccess { deed: deed(asked.deed.as_ref()), user: request.username, change };
     check_transactional_ids(hosted, &command.change)?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use ledgermq_common::QueueId;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::{ClientHash, ConsumerGroupId, TopicId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};

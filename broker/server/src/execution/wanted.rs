@@ -19,7 +19,7 @@
 use std::sync::Arc;
 
 use ledgermq_common::devices::subject_level;
-use ledgermq_edge::group_call::Filter;
+use ledgermq_edge::request::Filter;
 use ledgermq_filter::{Expression, Properties};
 use ledgermq_state::{StoredMessage, TagFilter};
 

@@ -1,7 +1,7 @@
 //! The metrics of each quota rule. A broker counts the requests that it executed as a leader.
 
 use ledgermq_common::quota::QuotaLimits;
-use ledgermq_edge::quotas::{Counters, Quotas};
+use ledgermq_edge::policy::quotas::{Counters, Quotas};
 
 use crate::metrics::{Exposition, Kind};
 

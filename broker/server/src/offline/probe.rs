@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::{GroupId, NodeId};
-use ledgermq_edge::forward::channel::open_channel;
+use ledgermq_edge::routing::forward::channel::open_channel;
 use ledgermq_peers::{Connect as _, PeerTls};
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{NodeStatusRequest, NodeStatusResponse, Replica};

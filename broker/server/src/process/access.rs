@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use ledgermq_access::{check_name, check_secret};
-use ledgermq_edge::users::Guard;
-use ledgermq_edge::users::settings::{AccessMode, read_keys, read_secret_text};
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::policy::users::settings::{AccessMode, read_keys, read_secret_text};
 use ledgermq_listener::{CertificateSource, TlsMode};
 use ledgermq_peers::PeerTls;
 

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ledgermq_common::{GroupId, GroupName, NodeId};
-use ledgermq_edge::topology::{ClusterView, GroupView, MemberView};
+use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView};
 use ledgermq_proto::admin::{NodeAddresses, Roster, Rosters};
 use ledgermq_proto::forward::KnownGroups;
 use ledgermq_proto::raft::GroupIdentity;

@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use ledgermq_edge::Edge;
-use ledgermq_edge::drain::{Attachment, Successor};
-use ledgermq_edge::living::DEAD_AFTER;
+use ledgermq_edge::routing::drain::{Attachment, Successor};
+use ledgermq_edge::routing::liveness::DEAD_AFTER;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
@@ -40,7 +40,7 @@ pub(super) async fn until_clients_moved(node: &Node, edge: &Edge) {
     );
     let mut successor_seen = Instant::now();
     while !progress(node).1.is_zero() {
-        match edge.successor(node.id()).await {
+        match edge.router().successor(node.id()).await {
             Successor::None if successor_seen.elapsed() >= DEAD_AFTER => {
                 tracing::warn!(
                     "no other node can serve the RocketMQ 4 clients of this node; ending the drain"

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::{GroupId, PhysicalOffset};
-use ledgermq_edge::forward::channel::open_watched_channel;
+use ledgermq_edge::routing::forward::channel::open_watched_channel;
 use ledgermq_peers::progress::Progress;
 use ledgermq_proto::raft::log_repair_client::LogRepairClient;
 use ledgermq_proto::raft::log_repair_server::{LogRepair, LogRepairServer};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_common::{GroupId, GroupName, NodeId};
-use ledgermq_edge::quotas::Quotas;
+use ledgermq_edge::policy::quotas::Quotas;
 use ledgermq_peers::PeerTls;
 use ledgermq_raft_store::io::{Disk, RealDisk};
 use ledgermq_raft_store::store::{StoreConfig, WriterSpawn};

@@ -55,8 +55,8 @@ use futures_util::{FutureExt as _, TryStreamExt as _};
 use ledgermq_common::GroupId;
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_edge::Edge;
-use ledgermq_edge::forward::server::forward_service_with;
-use ledgermq_edge::users::home_of;
+use ledgermq_edge::request::topology::home_of;
+use ledgermq_edge::routing::forward::server::forward_service_with;
 use ledgermq_grpc::admin as grpc_admin;
 use ledgermq_grpc::route::RouteEndpointsError;
 use ledgermq_grpc::{Front, FrontConfig};
@@ -269,7 +269,7 @@ impl Broker {
         );
         let front = Front::new(front_config, edge.clone());
         let certificate = ports.client.certificate();
-        let (leaving, drain) = (signals.leaving.subscribe(), Arc::clone(edge.drain()));
+        let (leaving, drain) = (signals.leaving.subscribe(), Arc::clone(edge.router().drain()));
         let node = Node::new(&shared, Arc::clone(&executor), certificate, leaving, drain);
 
         let mut tasks = JoinSet::new();
@@ -286,7 +286,7 @@ impl Broker {
             .add_service(admin::rosters::service(Arc::clone(&node)))
             .add_service(forward_service_with(
                 executor.clone(),
-                Arc::clone(edge.drain()),
+                Arc::clone(edge.router().drain()),
                 kafka_address.clone(),
             ))
             .add_service(grpc_admin::service(admin.clone(), grpc_admin::Callers::Nodes));
@@ -298,7 +298,7 @@ impl Broker {
             }
         }));
         let (follower, quotas, id) = (edge.clone(), Arc::clone(&shared.quotas), config.node_id());
-        tasks.spawn(async move { follower.follow_quotas(&quotas, id).await });
+        tasks.spawn(async move { follower.metadata().follow_quotas(&quotas, id).await });
         let home = home_of(&maps.map().view).map(|home| home.name.clone());
         for entry in config.hosted_groups() {
             let name = groups::name_of(entry);
@@ -359,7 +359,7 @@ impl Broker {
         ];
         if guard.is_on() {
             let follower = edge.clone();
-            tasks.spawn(async move { follower.follow_users().await });
+            tasks.spawn(async move { follower.metadata().follow_users().await });
         }
         if let Some(open) = access::open_to_everybody(&config) {
             tracing::warn!("{open}");
@@ -403,7 +403,7 @@ impl Broker {
     /// most ten seconds.
     pub async fn shutdown(mut self) {
         self.signals.leaving.send_replace(true);
-        self.edge.end_polls();
+        self.edge.router().end_polls();
         let hand_overs = self.node.hosted_groups().map(|hosted| async move {
             if let Err(error) = hosted.group().hand_over(HAND_OVER_TIME).await {
                 tracing::warn!(group = %hosted.name(), %error, "failed to transfer leadership before the shutdown");
@@ -418,7 +418,7 @@ impl Broker {
         }
 
         self.signals.handed_over.send_replace(true);
-        self.edge.stop();
+        self.edge.router().stop();
         self.signals.closing.send_replace(true);
         if tokio::time::timeout(DRAIN_TIME, join_all(&mut self.fronts)).await.is_err() {
             tracing::warn!("some requests were still in flight when the client ports were closed");

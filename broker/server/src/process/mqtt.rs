@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ledgermq_edge::Edge;
-use ledgermq_edge::devices::Devices;
-use ledgermq_edge::quotas::Quotas;
+use ledgermq_edge::mqtt::Devices;
+use ledgermq_edge::policy::quotas::Quotas;
 use ledgermq_listener::ClientListener;
 use ledgermq_mqtt_front::MqttConfig;
 use tokio_util::sync::CancellationToken;
@@ -24,8 +24,14 @@ pub async fn serve(
     tracing::info!(address = %port.local_addr(), "serving MQTT");
     let (config, counters) = (front_config(node.config()), Arc::clone(node.mqtt_counters()));
     let incoming = port.into_incoming(leaving.clone().cancelled_owned());
-    ledgermq_mqtt_front::serve(config, Devices::start(edge, node.id(), quotas), counters, incoming, leaving)
-        .await;
+    ledgermq_mqtt_front::serve(
+        config,
+        Devices::start(edge.mqtt().clone(), node.id(), quotas),
+        counters,
+        incoming,
+        leaving,
+    )
+    .await;
 }
 
 fn front_config(config: &BrokerConfig) -> MqttConfig {

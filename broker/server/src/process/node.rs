@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_common::{GroupName, NodeId};
-use ledgermq_edge::drain::Drain;
-use ledgermq_edge::quotas::Quotas;
-use ledgermq_edge::users::guard::Health;
+use ledgermq_edge::policy::quotas::Quotas;
+use ledgermq_edge::policy::users::guard::Health;
+use ledgermq_edge::routing::drain::Drain;
 use ledgermq_listener::ServedCertificate;
 use ledgermq_peers::PeerTls;
 use ledgermq_remoting_front::Counters;

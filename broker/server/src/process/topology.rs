@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use ledgermq_common::{ConsumerGroupName, GroupName, TopicName};
-use ledgermq_edge::group_call::ConsumerGroupDescription;
-use ledgermq_edge::topology::{ClusterView, TopicKnowledge, Topology};
+use ledgermq_edge::request::ConsumerGroupDescription;
+use ledgermq_edge::request::topology::{ClusterView, TopicKnowledge, Topology};
 use ledgermq_proto::raft::GroupIdentity;
 use tokio::sync::watch;
 

@@ -8,11 +8,11 @@ use ledgermq_common::headers::{HEADERS_BYTES_MAX, Header, NULL_BODY_PROPERTY, OM
 use ledgermq_common::message::Message;
 use ledgermq_common::{ConsumerGroupName, GroupName, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::{Asker, CallContext};
-use ledgermq_edge::group_call::{
-    Code, Filter, GiveUp, GivenUp, GroupRequest, GroupResponse, PullRequest, ReceiveRequest, Refused,
+use ledgermq_edge::policy::users::settings::AccessMode;
+use ledgermq_edge::request::{
+    Asker, CallContext, Code, Filter, GiveUp, GivenUp, GroupRequest, GroupResponse, PullRequest,
+    ReceiveRequest, Refused,
 };
-use ledgermq_edge::users::settings::AccessMode;
 use ledgermq_proto::admin::{self as wire, UpgradeGroupRequest};
 use ledgermq_proto::rocketmq as pb;
 use ledgermq_remoting::codes::{request, response};
@@ -63,12 +63,15 @@ fn tombstone(to: &str) -> Message {
 
 fn send(node: &Node, context: &CallContext, messages: &[Message]) -> Result<(), Refused> {
     node.at_edge(async |edge| {
-        edge.send(context, &edge.admit_send()?, &mut Arc::new(messages.to_vec())).await.map(drop)
+        edge.producer()
+            .send(context, &edge.producer().admit_send()?, &mut Arc::new(messages.to_vec()))
+            .await
+            .map(drop)
     })
 }
 
 async fn call(edge: &Edge, request: GroupRequest) -> GroupResponse {
-    edge.call(&GroupName::parse("g").expect("a name"), &context(), &request).await.expect("a leader")
+    edge.router().call(&GroupName::parse("g").expect("a name"), &context(), &request).await.expect("a leader")
 }
 
 fn pull(node: &Node, from: &str, reader: &str) -> Result<Vec<Message>, Refused> {
@@ -131,7 +134,7 @@ fn the_longest_group_name_has_a_dead_letter_topic_and_valid_metrics() {
             batch_size: 1,
             invisible_ms: 60_000,
             auto_renew: false,
-            filter: ledgermq_edge::validate::sql_filter("hop = 'last'").expect("an expression"),
+            filter: ledgermq_edge::request::validate::sql_filter("hop = 'last'").expect("an expression"),
             attempt_id: None,
             options: Default::default(),
             poll_until: Instant::now() + PATIENCE / 2,
@@ -147,7 +150,7 @@ fn the_longest_group_name_has_a_dead_letter_topic_and_valid_metrics() {
             lite_topic: None,
             rejects_stale_handle: false,
         };
-        edge.give_up(&context(), give_up).await.expect("a dead letter");
+        edge.consumer().give_up(&context(), give_up).await.expect("a dead letter");
     });
     let letters = pull(node, &format!("%DLQ%{reader}"), "auditors").expect("read");
     assert_eq!(letters[0].properties.headers, sent[0].properties.headers);

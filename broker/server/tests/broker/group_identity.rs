@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ledgermq_edge::forward::Lane;
-use ledgermq_edge::forward::link::Links;
-use ledgermq_edge::topology::MemberView;
+use ledgermq_edge::request::topology::MemberView;
+use ledgermq_edge::routing::forward::Lane;
+use ledgermq_edge::routing::forward::link::Links;
 use ledgermq_peers::TcpConnect;
 use ledgermq_proto::forward::forward_reply::Reply;
 use ledgermq_proto::forward::forward_request::Request;

@@ -7,8 +7,8 @@ use ledgermq_broker::offline::recover::Recovery;
 use ledgermq_broker::offline::{self, Source};
 use ledgermq_broker::process::restore;
 use ledgermq_common::{ConsumerGroupName, GroupName, LogIndex, QueueId, QueueOffset};
-use ledgermq_edge::consumption::SendBack;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
+use ledgermq_edge::request::consumption::SendBack;
 use ledgermq_proto::admin::{CreateTopicRequest, DeleteTopicRequest};
 use ledgermq_proto::rocketmq::{Code, Message, MessageType};
 use ledgermq_records::{BatchBuilder, Codec};
@@ -238,8 +238,10 @@ fn dead_letters_of_kept_messages_outlast_their_topic() {
     let consumer_group = ConsumerGroupName::parse("workers").expect("a name");
     let failed = SendBack { consumer_group, physical: last.address(), delay_level: -1, retries_max: None };
     let group = GroupName::parse("g").expect("a name");
-    node.at_edge(async |edge| edge.send_back(&group, &CallContext::internal(PATIENCE), failed).await)
-        .expect("sent back");
+    node.at_edge(async |edge| {
+        edge.consumer().send_back(&group, &CallContext::internal(PATIENCE), failed).await
+    })
+    .expect("sent back");
 
     let delete = DeleteTopicRequest { name: "table".to_owned() };
     runtime.block_on(async { admin(node).await.delete_topic(delete).await }).expect("deleted");

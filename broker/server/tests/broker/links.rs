@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ledgermq_common::TopicName;
 use ledgermq_common::message::Message;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -79,7 +79,10 @@ fn send(node: &Node, id: &str, bytes: usize, timeout: Duration) -> bool {
     let topic = TopicName::parse("orders").expect("a name");
     let mut messages = Arc::new(vec![Message::new(topic, id.to_owned(), vec![BODY_BYTE; bytes].into())]);
     let context = CallContext::internal(timeout);
-    node.at_edge(async |edge| edge.send(&context, &edge.admit_send()?, &mut messages).await).is_ok()
+    node.at_edge(async |edge| {
+        edge.producer().send(&context, &edge.producer().admit_send()?, &mut messages).await
+    })
+    .is_ok()
 }
 
 #[test]

@@ -9,9 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ledgermq_broker::execution::Executor;
 use ledgermq_common::{ConsumerGroupName, FeatureLevel, NodeId, QueueId, QueueOffset};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::coordinator::{CoordinatorRequest, DescribeGroup, WatchGroups};
-use ledgermq_edge::group_call::{GroupRequest, GroupResponse, LocalGroups as _};
+use ledgermq_edge::request::coordinator::{CoordinatorRequest, DescribeGroup, WatchGroups};
+use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse, LocalGroups as _};
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{
     ConsumerGroup, ListDeadLettersRequest, RedriveDeadLettersRequest, ShowConsumerGroupRequest,

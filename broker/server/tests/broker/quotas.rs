@@ -12,9 +12,8 @@ use ledgermq_common::message::Message;
 use ledgermq_common::quota::{QuotaKey, Throttled};
 use ledgermq_common::{GroupName, QueueId, TopicName};
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::{Asker, CallContext};
-use ledgermq_edge::group_call::{Refused, StoredAs};
-use ledgermq_edge::send_gate::Admitted;
+use ledgermq_edge::policy::admission::Admitted;
+use ledgermq_edge::request::{Asker, CallContext, Refused, StoredAs};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::rocketmq::{self as pb, Code, MessageType};
@@ -133,7 +132,11 @@ async fn send_as(
     let (group, topic) = (GroupName::parse(group).expect("a name"), TopicName::parse(TOPIC).expect("a name"));
     let message = Message::new(topic.clone(), new_id(), vec![b'x'; bytes].into());
     let messages = Arc::new(vec![Message { queue: Some(QueueId(0)), ..message }]);
-    let stored = edge.send_to(&context, &[admitted], &group, &topic, &messages, 0).await?.expect("not moved");
+    let stored = edge
+        .producer()
+        .send_to(&context, &[admitted], &group, &topic, &messages, 0)
+        .await?
+        .expect("not moved");
     let StoredAs::Queue { offset, .. } = stored[0].place else { panic!("{stored:?}") };
     Ok(offset.get())
 }
@@ -206,13 +209,14 @@ fn the_leaders_of_two_broker_groups_share_one_quota() {
     let (cluster, operator) = two_groups_on_two_nodes();
     operator.set(&cluster, rule("produce:user:*", "reject"));
     let send = |user: &str, group: &str, bytes| {
-        cluster.nodes[0].at_edge(async |edge| send_as(edge, &edge.admit_send()?, user, group, bytes).await)
+        cluster.nodes[0]
+            .at_edge(async |edge| send_as(edge, &edge.producer().admit_send()?, user, group, bytes).await)
     };
     for (user, first, second) in [("alice", "g", "h"), ("bob", "h", "g")] {
         send(user, first, 100_000).expect("a full bucket");
         // Its own sends leave the second group a debt of two seconds at most.
         eventually("the debt to reach the other broker group", || {
-            let throttled = send(user, second, 1).err()?.throttled().expect("a rejection by the quota");
+            let throttled = send(user, second, 1).err()?.throttled.expect("a rejection by the quota");
             (throttled.retry_after > Duration::from_secs(50_000)).then_some(())
         });
     }
@@ -233,7 +237,7 @@ fn paced_sends_free_their_admission_slots_keep_their_order_and_continue_when_the
             let (operator, key) = (&operator, &key);
             scope.spawn(move || deletes.recv().map(|()| operator.try_delete(key).expect("deleted")));
             cluster.nodes[0].at_edge(async move |edge| {
-                let slots = [(); 6].map(|()| edge.admit_send().expect("a slot"));
+                let slots = [(); 6].map(|()| edge.producer().admit_send().expect("a slot"));
                 send_as(edge, &slots[0], user, group, 25).await.expect("a full bucket");
                 let mut waiting = Vec::new();
                 for slot in &slots[1..] {
@@ -244,7 +248,7 @@ fn paced_sends_free_their_admission_slots_keep_their_order_and_continue_when_the
                     }
                     waiting.push(send);
                 }
-                let other = edge.admit_send().expect("a slot");
+                let other = edge.producer().admit_send().expect("a slot");
                 assert_eq!(send_as(edge, &other, "carol", group, 1).await, Ok(1));
                 delete.send(()).expect("a thread that deletes the rule");
                 join_all(waiting).await

@@ -1,6 +1,6 @@
 //! Users with their rules, and what administrators did.
 //!
-//! The whole cluster has them once, in the state of one broker group (`broker/edge/src/users.rs` says which); in all
+//! The whole cluster has them once, in the state of one broker group (`broker/edge/src/policy/users/mod.rs` says which); in all
 //! others this part stays empty.
 //!
 //! | Record | Key | Value |

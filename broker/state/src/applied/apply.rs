@@ -15,8 +15,8 @@ use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_raft_store::AppliedEntry;
 
+use super::kafka::producers::coordinator::coordinated;
 use super::leases::LeaseChange;
-use super::producers::coordinator::coordinated;
 use super::window::{MessageIdWindow, WindowEntry, WindowKey};
 use super::{Applied, ConsumerGroup, QUEUES_PER_RECORD, QueueRange, Topic};
 use crate::LOG_TARGET;

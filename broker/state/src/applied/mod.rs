@@ -12,21 +12,20 @@ pub(crate) mod auto_created;
 mod batch;
 pub(crate) mod catalog;
 pub(crate) mod dead_letters;
-pub(crate) mod devices;
 mod filters;
 pub(crate) mod generations;
 pub(crate) mod group_admin;
 mod group_options;
 mod histories;
+pub(crate) mod kafka;
 pub(crate) mod leases;
 pub(crate) mod lite;
 pub(crate) mod members;
 mod mixed;
 pub(crate) mod mode;
+pub(crate) mod mqtt;
 pub(crate) mod offsets;
 mod order;
-pub(crate) mod partition_groups;
-pub(crate) mod producers;
 pub(crate) mod progress;
 pub(crate) mod quotas;
 mod record_batches;
@@ -152,7 +151,7 @@ pub(crate) struct Applied {
     pub(crate) consumer_group_names: BTreeMap<String, ConsumerGroupId>,
     pub(crate) subscriptions: BTreeMap<(ConsumerGroupId, TopicId), Subscription>,
     pub(crate) transactions: Transactions,
-    pub(crate) producers: producers::Producers,
+    pub(crate) producers: kafka::producers::Producers,
     pub(crate) window: MessageIdWindow,
     pub(crate) index: ConsumeQueueIndex,
     pub(crate) timers: Timers,
@@ -173,14 +172,14 @@ pub(crate) struct Applied {
     pub(crate) filters: BTreeMap<(ConsumerGroupId, TopicId), Vec<String>>,
     pub(crate) members: Members,
     pub(crate) access: Access,
-    pub(crate) devices: devices::Devices,
+    pub(crate) devices: mqtt::Devices,
     pub(crate) quotas: quotas::StoredQuotas,
     pub(crate) roster: Roster,
     /// Topics that take messages of several types.
     pub(crate) mixed: TopicMap<()>,
     pub(crate) configs: topic_config::Configs,
     pub(crate) catalog: catalog::Catalog,
-    pub(crate) partition_groups: partition_groups::PartitionGroups,
+    pub(crate) partition_groups: kafka::partition_groups::PartitionGroups,
     /// Consumer groups that consume by offsets.
     pub(crate) by_offsets: BTreeMap<ConsumerGroupId, ByOffsets>,
     pub(crate) group_options: BTreeMap<ConsumerGroupId, crate::command::GroupOptions>,

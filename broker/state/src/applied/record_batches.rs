@@ -4,7 +4,7 @@
 //! |---|---|
 //! | has no producer id, and its identity is in the deduplication window | its first offset; nothing is stored |
 //! | names an unknown topic or queue, or a generation that is not open | rejected |
-//! | has a producer id | as its [sequence](super::producers) decides |
+//! | has a producer id | as its [sequence](super::kafka::producers) decides |
 //! | otherwise | stored |
 
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
@@ -12,7 +12,7 @@ use ledgermq_records::BatchHeader;
 
 use super::Applied;
 use super::apply::Effects;
-use super::producers::sequences::{Admission, ProducerSequence};
+use super::kafka::producers::sequences::{Admission, ProducerSequence};
 use super::window::{WindowEntry, WindowKey};
 use crate::answer::{Answer, BatchRefusal, Refusal, StoredAt};
 use crate::command::{AppendBatches, BatchRecord, BatchSource};

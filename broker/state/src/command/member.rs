@@ -26,7 +26,7 @@ pub struct JoinGroup {
     pub member: Member,
 }
 
-/// A member as it joined. `ledgermq_edge::coordinator` documents the fields.
+/// A member as it joined. `ledgermq_edge::request::coordinator` documents the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
     pub client_id: String,

@@ -25,7 +25,6 @@ mod catalog;
 mod dead_letter;
 mod delivery;
 mod delivery_steps;
-mod devices;
 mod feature_level;
 pub(crate) mod fields;
 mod filters;
@@ -34,16 +33,16 @@ mod generation;
 mod group_admin;
 mod group_options;
 mod history;
+mod kafka;
 mod lite;
 mod member;
 mod message;
 mod mixed;
 mod mode;
+mod mqtt;
 mod naming;
 mod offset;
 mod order;
-mod partition_groups;
-mod producers;
 pub(crate) mod properties;
 mod quota;
 mod record_batch;
@@ -74,12 +73,6 @@ pub use delivery::{
     ReleaseClient,
 };
 pub use delivery_steps::{DeliverySteps, encode_delivery_steps};
-pub use devices::{
-    BindTopic, ChangeSubscriptions, CloseShare, ConnectDevice, Connecting, ConnectionEnd, DeleteRetained,
-    DisconnectDevices, EndDeviceSession, ExpireDevices, KeepForSessions, OpenShare, PublishFromDevice,
-    PublishWills, PublishedItem, Publishing, ReportProgress, SessionReport, SettleStreams, UnbindTopic,
-    Wills, WithRecords, records_bytes,
-};
 pub use feature_level::RaiseFeatureLevel;
 pub use filters::SetFilters;
 pub use fingerprint::Fingerprint;
@@ -90,6 +83,15 @@ pub use generation::{
 pub use group_admin::{ClearConsumerGroup, ForbidTopic};
 pub use group_options::{GroupOptions, SetGroupOptions};
 pub use history::{BeginHistory, FollowHistory};
+pub use kafka::partition_groups::{
+    AssignPartitions, CommitPartitionOffsets, DeletePartitionGroup, DeletePartitionOffsets,
+    ExpireGroupMembers, ExpirePartitionGroups, JoinPartitionGroup, LeavePartitionGroup, MemberProfile,
+    MemberRef, Opaque, PartitionOffset, RequestId, TimeOutRebalance,
+};
+pub use kafka::producers::{
+    AddTransactionOffsets, BeginTransaction, DecideTransaction, ExtendTransaction, InitProducer, Marker,
+    ProducerEpoch, TransactionSerial,
+};
 pub use ledgermq_common::message::MessageProperties;
 pub use lite::{
     AppendLite, ExpireLite, GroupAttributes, LiteAction, LiteStart, PRIORITY_FACTOR_MAX, SetGroupAttributes,
@@ -102,21 +104,18 @@ pub use member::{
 pub use message::{MessageRecordError, NewMessage, Record, StoredMessage, ToRecord, tag_code};
 pub use mixed::SetMixedTopic;
 pub use mode::{SetGroupMode, SetPops};
+pub use mqtt::{
+    BindTopic, ChangeSubscriptions, CloseShare, ConnectDevice, Connecting, ConnectionEnd, DeleteRetained,
+    DisconnectDevices, EndDeviceSession, ExpireDevices, KeepForSessions, OpenShare, PublishFromDevice,
+    PublishWills, PublishedItem, Publishing, ReportProgress, SessionReport, SettleStreams, UnbindTopic,
+    Wills, WithRecords, records_bytes,
+};
 pub use naming::{
     Backoff, ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, DeleteConsumerGroup, DeleteTopic,
     ExpireConsumerGroups, TopicSettings, UpdateConsumerGroup, UpdateTopic,
 };
 pub use offset::{CommitOffset, ResetProgress, SetOffset};
 pub use order::{LeaseInOrder, OrderedMessage, OrderedPart};
-pub use partition_groups::{
-    AssignPartitions, CommitPartitionOffsets, DeletePartitionGroup, DeletePartitionOffsets,
-    ExpireGroupMembers, ExpirePartitionGroups, JoinPartitionGroup, LeavePartitionGroup, MemberProfile,
-    MemberRef, Opaque, PartitionOffset, RequestId, TimeOutRebalance,
-};
-pub use producers::{
-    AddTransactionOffsets, BeginTransaction, DecideTransaction, ExtendTransaction, InitProducer, Marker,
-    ProducerEpoch, TransactionSerial,
-};
 pub use quota::ChangeQuota;
 pub use record_batch::{AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchSource};
 pub(crate) use relocation::PART_BYTES;

@@ -3,7 +3,7 @@
 //! messages use their attempts up.
 
 use ledgermq_common::message::Message;
-use ledgermq_edge::group_call::{BatchTopic, Refused, StoreBatch};
+use ledgermq_edge::request::{BatchTopic, Refused, StoreBatch};
 use ledgermq_state::BatchPartlyStored;
 use rand::seq::IndexedRandom as _;
 

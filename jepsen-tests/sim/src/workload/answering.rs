@@ -3,7 +3,7 @@
 //! What a half is to become they know as the members of a producer group do: from what they have in
 //! common. Of a half that nobody decides they know nothing, and are asked until it is parked.
 
-use ledgermq_edge::transactions::{DecisionSource, TransactionCheck};
+use ledgermq_edge::request::transactions::{DecisionSource, TransactionCheck};
 
 use super::transact::{Open, asked_about, wait_for_checks};
 use super::*;

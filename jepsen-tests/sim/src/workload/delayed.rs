@@ -1,7 +1,7 @@
 //! Delayed messages: sent, sent again, and recalled before their time, at it, and behind it.
 
 use ledgermq_common::message::{Message, MessageProperties};
-use ledgermq_edge::group_call::{Recall, Stored, StoredAs};
+use ledgermq_edge::request::{Recall, Stored, StoredAs};
 
 use super::sending::{message_to, topic_named};
 use super::*;

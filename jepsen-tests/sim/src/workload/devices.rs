@@ -7,8 +7,8 @@ use ledgermq_common::devices::{
 };
 use ledgermq_common::message::MessageType;
 use ledgermq_common::subjects::DEFAULT_TOPIC;
-use ledgermq_edge::devices::wire;
-use ledgermq_edge::group_call::CreateTopic;
+use ledgermq_edge::mqtt::wire;
+use ledgermq_edge::request::CreateTopic;
 use ledgermq_proto::forward::device_reply::Kind as Reply;
 use ledgermq_proto::forward::device_request::{self as request, Kind};
 use ledgermq_proto::forward::{DeviceReply, DeviceRequest, device};

@@ -2,7 +2,7 @@
 //! got, an operator who moves groups, and one who reads the dead letters and gives some back.
 
 use ledgermq_common::{LogIndex, QueueOffset};
-use ledgermq_edge::group_call::{
+use ledgermq_edge::request::{
     CommittedOffset, Filter, OffsetQuery, OffsetRequest, OffsetUpdate, PullRequest, Pulled,
 };
 use ledgermq_proto::admin::group_operation::Operation;

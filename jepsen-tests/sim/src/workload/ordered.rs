@@ -5,7 +5,7 @@
 use rand::seq::IndexedRandom as _;
 
 use ledgermq_common::message::{Message, MessageProperties, MessageType};
-use ledgermq_edge::group_call::{BatchTopic, CreateTopic, SendRequest, StoreBatch, StoredAs};
+use ledgermq_edge::request::{BatchTopic, CreateTopic, SendRequest, StoreBatch, StoredAs};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{GroupOperationResult, GroupQueues, GrowTopic};

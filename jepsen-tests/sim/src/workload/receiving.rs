@@ -4,7 +4,7 @@
 //! knows the rest from the log: whether a refused handle was an old one, and what a letter ended.
 
 use ledgermq_common::ReceiptHandle;
-use ledgermq_edge::group_call::{
+use ledgermq_edge::request::{
     Ack, AckEntry, ChangeInvisible, Delivered, Filter, GiveUp, GivenUp, ReceiveRequest, Refused,
 };
 use ledgermq_proto::admin::group_operation::Operation;

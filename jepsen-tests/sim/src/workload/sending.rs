@@ -2,10 +2,10 @@
 
 use ledgermq_common::message::Message;
 use ledgermq_common::{ConsumerGroupName, PhysicalOffset, TopicName};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::forward::frame;
-use ledgermq_edge::group_call::{
-    self as edge, BatchTopic, CreateTopic, OffsetQuery, OffsetRequest, SendRequest, StoreBatch, Stored,
+use ledgermq_edge::request::wire::frame;
+use ledgermq_edge::request::{
+    self as edge, BatchTopic, CallContext, CreateTopic, OffsetQuery, OffsetRequest, SendRequest, StoreBatch,
+    Stored,
 };
 use ledgermq_proto::admin::GroupOperation;
 use ledgermq_proto::admin::group_operation::Operation;

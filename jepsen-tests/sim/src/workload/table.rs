@@ -9,8 +9,8 @@
 use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{CLEANUP_POLICY, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS};
 use ledgermq_common::{QueueOffset, TopicName};
-use ledgermq_edge::group_call::CreateTopic;
-use ledgermq_edge::record_batches::{
+use ledgermq_edge::request::CreateTopic;
+use ledgermq_edge::request::records::{
     BatchRejection, Fetch, FetchQueue, FetchedBatch, NewBatch, RecordRequest, RecordResponse,
 };
 use ledgermq_proto::admin::ChangeTopicConfig;

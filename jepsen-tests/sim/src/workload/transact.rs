@@ -2,11 +2,11 @@
 //! are over. Somebody is asked about those, as producers of the topic are, and mostly knows nothing.
 
 use ledgermq_common::transaction_id::TransactionId;
-use ledgermq_edge::group_call::{Refused, Stored, StoredAs};
-use ledgermq_edge::transactions::{
+use ledgermq_edge::request::transactions::{
     self as asked, AskedTransaction, AwaitTransactionChecks, DecisionSource, EndTransaction, ProducerHash,
     TransactionCheck,
 };
+use ledgermq_edge::request::{Refused, Stored, StoredAs};
 use ledgermq_state::{Decision, MessageIdHash};
 use tokio::time::Instant;
 

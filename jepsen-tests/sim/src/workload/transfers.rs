@@ -21,14 +21,14 @@ use std::collections::BTreeSet;
 
 use ledgermq_common::QueueOffset;
 use ledgermq_common::message::MessageType;
-use ledgermq_edge::group_call::{CreateTopic, Filter, PullRequest};
-use ledgermq_edge::producers::{
+use ledgermq_edge::kafka::producers::{
     DecideTransaction, DecidedTransaction, ExtendTransaction, InitProducer, ProducerEpoch, ProducerReply,
     ProducerRequest,
 };
-use ledgermq_edge::record_batches::{
+use ledgermq_edge::request::records::{
     BatchRejection, Fetch, FetchQueue, NewBatch, RecordRequest, RecordResponse, Seek, SeekTarget,
 };
+use ledgermq_edge::request::{CreateTopic, Filter, PullRequest};
 use ledgermq_records::{BatchBuilder, CONTENT_BYTES_MAX, Codec, Producer};
 use parking_lot::Mutex;
 use tokio::time::Instant;

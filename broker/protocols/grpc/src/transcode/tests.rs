@@ -1,6 +1,6 @@
 use ledgermq_common::QueueId;
-use ledgermq_edge::group_call::{Stored, StoredAs};
-use ledgermq_edge::protobuf::{resource, timestamp};
+use ledgermq_edge::request::wire::protobuf::{resource, timestamp};
+use ledgermq_edge::request::{Stored, StoredAs};
 use ledgermq_proto::rocketmq::{self as pb, SendMessageRequest, SendMessageResponse, SystemProperties};
 
 use super::*;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use ledgermq_common::{GroupId, QueueId, QueueOffset, ReceiptHandle};
-use ledgermq_edge::group_call::GroupRequest;
+use ledgermq_edge::request::GroupRequest;
 use ledgermq_proto::framing::{Deframer, framed};
 use ledgermq_proto::rocketmq::{
     self as rmq, AckMessageEntry, AckMessageRequest, AckMessageResponse, Code, SendMessageResponse,

@@ -16,14 +16,12 @@ use ledgermq_common::{
     ConsumerGroupName, FeatureLevel, GroupId, GroupName, NodeId, QueueId, QueueOffset, Term, TopicName,
 };
 use ledgermq_edge::Edge;
-use ledgermq_edge::arrival::{Arrival, Fate};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::forward::server::forward_service;
-use ledgermq_edge::group_call::{
-    ConsumerGroupDescription, Delivered, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted,
-    Received, Stored, StoredAs, TopicDescription,
+use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
+use ledgermq_edge::request::{
+    Arrival, CallContext, ConsumerGroupDescription, Delivered, Fate, GroupRequest, GroupResponse, Leadership,
+    LocalGroups, NotExecuted, Received, Stored, StoredAs, TopicDescription,
 };
-use ledgermq_edge::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
+use ledgermq_edge::routing::forward::server::forward_service;
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
 use ledgermq_grpc::{Front, FrontConfig};
 use ledgermq_listener::{ClientListener, ListenerLimits, TlsMode};

@@ -9,7 +9,7 @@ mod schema;
 use axum::response::Response;
 use futures_util::TryStreamExt as _;
 use ledgermq_admin::calls::{CALLS, Call as AdminCall};
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::Code;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::Value;

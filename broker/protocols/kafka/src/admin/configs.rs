@@ -3,7 +3,7 @@
 use ledgermq_admin::Change;
 use ledgermq_common::audit::json;
 use ledgermq_common::topic_config::{RETENTION_BYTES, RETENTION_MS, Setting, TopicConfig, Values};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use ledgermq_admin::{Error, ErrorKind};
 use ledgermq_common::TopicName;
 use ledgermq_common::audit::{AuditEvent, Value, fields};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_kafka::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse, ErrorCode};
 
 pub(crate) use self::configs::{alter_configs, describe_configs, incremental_alter_configs};
@@ -93,7 +93,7 @@ pub(crate) fn event(api: &str, intent: Intent<'_>, parameters: Value) -> AuditEv
 
 /// What the caller may do, as bits numbered by Kafka's ACL operations.
 pub(crate) mod operations {
-    use ledgermq_edge::users::Intent;
+    use ledgermq_edge::policy::users::Intent;
 
     use crate::Call;
 

@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledgermq_admin::Change;
 use ledgermq_common::audit::json;
 use ledgermq_common::topic_config::TopicConfig;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Code;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{CallContext, Code};
 use ledgermq_kafka::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
     CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult, CreateTopicsRequest,
@@ -162,18 +161,20 @@ async fn delete(job: &Job<'_>, topic: &DeleteTopicState) -> Result<String, Failu
     let unknown_id = || Failure::new(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id");
     let name = match (&topic.name, topic.topic_id) {
         (Some(name), NO_ID) => name.clone(),
-        (None, id) if id != NO_ID => match call.edge().partitioned_topic_by_id(context, id).await {
-            Ok(found)
-                if call.sees(Intent::LookUpTopic(found.name.as_str()))
-                    || call.sees(Intent::DeleteTopic(found.name.as_str())) =>
-            {
-                found.name.to_string()
+        (None, id) if id != NO_ID => {
+            match call.edge().metadata().partitioned_topic_by_id(context, id).await {
+                Ok(found)
+                    if call.sees(Intent::LookUpTopic(found.name.as_str()))
+                        || call.sees(Intent::DeleteTopic(found.name.as_str())) =>
+                {
+                    found.name.to_string()
+                }
+                Err(refused) if refused.code != Code::TopicNotFound => {
+                    return Err(ledgermq_admin::Error::from(refused).into());
+                }
+                _ => return Err(unknown_id()),
             }
-            Err(refused) if refused.code != Code::TopicNotFound => {
-                return Err(ledgermq_admin::Error::from(refused).into());
-            }
-            _ => return Err(unknown_id()),
-        },
+        }
         _ => {
             return Err(Failure::new(
                 ErrorCode::INVALID_REQUEST,

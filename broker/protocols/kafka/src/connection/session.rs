@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_edge::context::{Asker, CallContext, ClientLanguage, Connection};
+use ledgermq_edge::request::{Asker, CallContext, ClientLanguage, Connection};
 use ledgermq_edge::sessions::{Channel, Event, Sink};
 use ledgermq_kafka::{ApiVersionsRequest, RequestHeader};
 use ledgermq_listener::ClientConnectInfo;
@@ -96,7 +96,10 @@ impl Session {
                 call.edge().sessions().touch(&context);
                 *touched_at = Instant::now();
             }
-            None => self.registered = Some((call.edge().open_channel(&context, NoEvents), Instant::now())),
+            None => {
+                self.registered =
+                    Some((call.edge().clients().open_channel(&context, NoEvents), Instant::now()))
+            }
         }
     }
 }

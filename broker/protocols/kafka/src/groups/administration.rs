@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use ledgermq_admin::{Error, ErrorKind};
 use ledgermq_common::audit::json;
-use ledgermq_edge::partition_groups::{Request, Response};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::kafka::partition_groups::{Request, Response};
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_kafka::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, DescribedGroupMember, ErrorCode, ListGroupsRequest,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ledgermq_edge::partition_groups::{Request, Response, next_request_id};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::kafka::partition_groups::{Request, Response, next_request_id};
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_kafka::{
     ErrorCode, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
     JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
@@ -117,7 +117,7 @@ async fn join(
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).unwrap_or(session_timeout_ms),
         request: None,
     };
-    match checked(call.edge().join_partition_group(&call.context, &group, join).await)? {
+    match checked(call.edge().kafka().join_partition_group(&call.context, &group, join).await)? {
         Response::Generation(generation) => {
             *member_id = id;
             Ok(generation)
@@ -162,7 +162,7 @@ pub(crate) async fn sync_group(call: &Call, request: SyncGroupRequest) -> SyncGr
             protocol: request.protocol_name,
             assignments: assignments.collect(),
         };
-        match checked(call.edge().sync_partition_group(&call.context, &group, sync).await)? {
+        match checked(call.edge().kafka().sync_partition_group(&call.context, &group, sync).await)? {
             Response::Assignment(assigned) => Ok(assigned),
             _ => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
         }

@@ -9,9 +9,9 @@ mod membership;
 mod offsets;
 
 use ledgermq_common::ConsumerGroupName;
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::partition_groups::{Request, Response};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::kafka::partition_groups::{Request, Response};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_kafka::{Coordinator, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse};
 use ledgermq_proto::admin::GroupRefusal;
 
@@ -94,7 +94,7 @@ fn checked(outcome: Result<Response, Refused>) -> Result<Response, ErrorCode> {
 }
 
 async fn ask(call: &Call, group: &str, request: Request) -> Result<Response, ErrorCode> {
-    checked(call.edge().partition_group_call(&call.context, group, request).await)
+    checked(call.edge().kafka().partition_group_call(&call.context, group, request).await)
 }
 
 /// Asks for a change, and returns the code of each of its items.

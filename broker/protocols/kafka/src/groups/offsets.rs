@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ledgermq_edge::catalog::PartitionedTopic;
-use ledgermq_edge::group_call::Code;
-use ledgermq_edge::partition_groups::{OFFSET_METADATA_BYTES_MAX, Request, Response, next_request_id};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::kafka::partition_groups::{OFFSET_METADATA_BYTES_MAX, Request, Response, next_request_id};
+use ledgermq_edge::metadata::catalog::PartitionedTopic;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::Code;
 use ledgermq_kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequest, OffsetFetchResponse,
@@ -41,7 +41,7 @@ impl Topics {
                 valid.push(name);
             }
         }
-        let lookups = call.edge().partitioned_topics(&call.context, &valid, false).await;
+        let lookups = call.edge().metadata().partitioned_topics(&call.context, &valid, false).await;
         for (name, lookup) in valid.iter().zip(lookups) {
             match lookup {
                 Ok(topic) => drop(topics.insert(name.to_string(), Ok(topic))),

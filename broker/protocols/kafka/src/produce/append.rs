@@ -11,10 +11,8 @@ use std::time::Duration;
 
 use ledgermq_common::GroupName;
 use ledgermq_edge::Edge;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::edge::answer_by;
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::record_batches::{Appended, AppendedBatches, BatchRejection, NewBatch};
+use ledgermq_edge::request::records::{Appended, AppendedBatches, BatchRejection, NewBatch};
+use ledgermq_edge::request::{CallContext, Code, Refused, answer_by};
 use ledgermq_kafka::ErrorCode;
 use tokio::time::{Instant, sleep};
 
@@ -41,7 +39,7 @@ pub(super) async fn append(
     let mut throttle_time = Duration::ZERO;
     // When the leader delays one batch, it delays all valid ones behind it, so the retries keep the order.
     while let Some(refused) = appended.results.iter().find_map(delayed) {
-        let quota_wait = refused.throttled().map(|throttled| throttled.retry_after);
+        let quota_wait = refused.throttled.as_ref().map(|throttled| throttled.retry_after);
         let pause = quota_wait.unwrap_or(OVERLOAD_PAUSE);
         if Instant::now() + pause >= answer_by(context) {
             throttle_time = quota_wait.unwrap_or_default();
@@ -69,7 +67,9 @@ async fn attempt(
     batches: Vec<NewBatch>,
 ) -> AppendedBatches {
     let count = batches.len();
-    let call = async { edge.append_batches(context, &edge.admit_send()?, group, batches).await };
+    let call = async {
+        edge.producer().append_batches(context, &edge.producer().admit_send()?, group, batches).await
+    };
     call.await.unwrap_or_else(|refused| AppendedBatches {
         results: vec![Err(refused.into()); count],
         paced: Duration::ZERO,
@@ -89,7 +89,7 @@ fn delayed(result: &Result<Appended, BatchRejection>) -> Option<&Refused> {
 /// An overload can follow an attempt with an unknown outcome, so a retry cannot claim that nothing was executed.
 fn after_delay(rejection: BatchRejection) -> BatchRejection {
     match rejection {
-        BatchRejection::Refused(Refused { code: Code::HaNotAvailable, message }) => {
+        BatchRejection::Refused(Refused { code: Code::HaNotAvailable, message, .. }) => {
             Refused::new(Code::ProxyTimeout, message).into()
         }
         other => other,

@@ -7,9 +7,9 @@ mod rules;
 
 use ledgermq_common::GroupName;
 use ledgermq_common::topic_config::MAX_MESSAGE_BYTES;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::record_batches::NewBatch;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::CallContext;
+use ledgermq_edge::request::records::NewBatch;
 use ledgermq_kafka::{
     BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceResponse,
@@ -232,7 +232,7 @@ impl Checker<'_> {
         let mut log_append_time = -1;
         if topic.config.has_log_append_time() {
             batch.verify_checksum()?;
-            log_append_time = call.edge().now().get().cast_signed();
+            log_append_time = call.edge().router().now().get().cast_signed();
             batch = batch.with_log_append_time(log_append_time);
         }
 

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use ledgermq_common::GroupName;
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::record_batches::NewBatch;
+use ledgermq_edge::request::records::NewBatch;
 use ledgermq_kafka::{ApiKey, ErrorCode, ProduceRequest, encode_response};
 
 use super::append::{Outcome, append};

@@ -10,7 +10,7 @@ use ledgermq_common::topic_config::{
     TIMESTAMP_BEFORE_MAX_MS, TopicConfig,
 };
 use ledgermq_common::{GroupName, features};
-use ledgermq_edge::record_batches::NewBatch;
+use ledgermq_edge::request::records::NewBatch;
 use ledgermq_kafka::ErrorCode;
 use ledgermq_records::{BatchHeader, Codec, RECORD_BYTES_MAX, Record};
 
@@ -21,7 +21,7 @@ use crate::limits::MESSAGE_BYTES_DEFAULT;
 const NO_TIMESTAMP: i64 = -1;
 
 fn are_enforced(call: &Call, group: &GroupName) -> bool {
-    call.edge().leaders().feature_level(group) >= features::PARTITION_RETENTION
+    call.edge().router().leaders().feature_level(group) >= features::PARTITION_RETENTION
 }
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Rules {
             |setting: &Setting| config.get(setting)?.parse::<i64>().ok().filter(|limit| *limit < i64::MAX);
         let (before, after) = (limit(&TIMESTAMP_BEFORE_MAX_MS), limit(&TIMESTAMP_AFTER_MAX_MS));
         let timestamps = (before.or(after).is_some() && !config.has_log_append_time()).then(|| {
-            let now = call.edge().now().get().cast_signed();
+            let now = call.edge().router().now().get().cast_signed();
             before.map_or(i64::MIN, |ms| now.saturating_sub(ms))
                 ..=after.map_or(i64::MAX, |ms| now.saturating_add(ms))
         });

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ledgermq_edge::catalog::PartitionedTopic;
-use ledgermq_edge::group_call::Code;
-use ledgermq_edge::producers::{ActiveProducer, TransactionStatus, TransactionalId};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::kafka::producers::{ActiveProducer, TransactionStatus, TransactionalId};
+use ledgermq_edge::metadata::catalog::PartitionedTopic;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::Code;
 use ledgermq_kafka::{
     DescribeProducersPartitionResponse, DescribeProducersRequest, DescribeProducersResponse,
     DescribeProducersTopicResponse, DescribeTransactionsRequest, DescribeTransactionsResponse,
@@ -40,7 +40,7 @@ pub(crate) async fn list_transactions(
     };
     let mut response = ListTransactionsResponse::default();
     let listed = match call.is_coordinator().await {
-        true => call.edge().list_transactional_ids(&call.context, is_wanted).await,
+        true => call.edge().kafka().list_transactional_ids(&call.context, is_wanted).await,
         false => Ok(Vec::new()),
     };
     match listed {
@@ -76,7 +76,7 @@ async fn describe_transaction(call: &Call, name: &str) -> Result<DescribedTransa
     if !call.may(Intent::DescribeTransactionalId(name)) {
         return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }
-    let found = call.edge().describe_transactional_id(&call.context, name).await;
+    let found = call.edge().kafka().describe_transactional_id(&call.context, name).await;
     let id = found.map_err(|refused| failure_of(&refused))?.ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
     let topics = id.topics.iter().filter(|of| call.sees(Intent::LookUpTopic(&of.topic))).map(|of| {
         let partitions = of.partitions.iter().map(|index| index.cast_signed()).collect();
@@ -126,8 +126,11 @@ async fn producers_of(
     index: i32,
 ) -> Result<Vec<ProducerState>, (ErrorCode, Option<String>)> {
     let partition = partition_of(topic, index).map_err(|code| (code, None))?;
-    let active =
-        call.edge().active_producers(&call.context, partition.group, &topic.name, partition.queue).await;
+    let active = call
+        .edge()
+        .kafka()
+        .active_producers(&call.context, partition.group, &topic.name, partition.queue)
+        .await;
     let active = active.map_err(|refused| {
         let code = match refused.code {
             Code::TopicNotFound => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,

@@ -12,14 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_edge::catalog::{Partition, PartitionedTopic};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, Refused};
-use ledgermq_edge::producers::{
+use ledgermq_edge::kafka::producers::{
     DecideTransaction, ExtendTransaction, InitProducer, ProducerEpoch, ProducerError, ProducerRejection,
     TRANSACTION_TIMEOUT_MS_MAX, TRANSACTIONAL_ID_BYTES_MAX, TransactionPartitions,
 };
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::metadata::catalog::{Partition, PartitionedTopic};
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::{CallContext, Code, Refused};
 use ledgermq_kafka::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopicResult, EndTxnRequest,
@@ -67,7 +66,7 @@ async fn init(call: &Call, request: InitProducerIdRequest) -> Result<ProducerEpo
         let timeout_ms = timeout_ms.filter(|ms| (1..=TRANSACTION_TIMEOUT_MS_MAX).contains(ms));
         init.timeout_ms = timeout_ms.ok_or(ErrorCode::INVALID_TRANSACTION_TIMEOUT)?;
     }
-    let initialized = call.edge().init_producer(&call.context_within(TIMEOUT), init).await;
+    let initialized = call.edge().kafka().init_producer(&call.context_within(TIMEOUT), init).await;
     initialized.map_err(|error| match error_of(call, error, call.version >= 4) {
         ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED if !is_transactional => {
             ErrorCode::CLUSTER_AUTHORIZATION_FAILED
@@ -151,7 +150,7 @@ async fn extend(
         topics,
         participants: participants.into_iter().collect(),
     };
-    let extended = call.edge().extend_transaction(context, extend).await;
+    let extended = call.edge().kafka().extend_transaction(context, extend).await;
     let serial = extended.map_err(|error| error_of(call, error, call.version >= 2))?;
     *call.connection.last_transaction.0.lock() = Some((producer, serial));
     Ok(())
@@ -167,13 +166,14 @@ pub(crate) async fn end_txn(call: &Call, request: EndTxnRequest) -> EndTxnRespon
                 DecideTransaction { transactional_id, producer: Some(producer), serial: 0, is_commit };
             return call
                 .edge()
+                .kafka()
                 .end_epoch(&context, decide)
                 .await
                 .map_err(|error| error_of(call, error, true));
         }
         let serial = serial_of(call, &context, &transactional_id, producer).await?;
         let decide = DecideTransaction { transactional_id, producer: Some(producer), serial, is_commit };
-        let decided = call.edge().decide_transaction(&context, decide).await;
+        let decided = call.edge().kafka().decide_transaction(&context, decide).await;
         decided.map(|()| producer).map_err(|error| error_of(call, error, call.version >= 2))
     };
     match ended.await {
@@ -197,7 +197,7 @@ async fn serial_of(
     if let Some((_, serial)) = last.filter(|(of, _)| *of == producer) {
         return Ok(serial);
     }
-    let current = call.edge().transaction_serial(context, transactional_id).await;
+    let current = call.edge().kafka().transaction_serial(context, transactional_id).await;
     current.map_err(|error| error_of(call, error, false))
 }
 
@@ -229,7 +229,7 @@ async fn find_topic(
         return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
     let name = crate::names::topic(name).map_err(|_| ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    call.edge().partitioned_topic(context, &name).await.map_err(|refused| match refused.code {
+    call.edge().metadata().partitioned_topic(context, &name).await.map_err(|refused| match refused.code {
         Code::TopicNotFound => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         Code::Unauthorized => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         _ => failure_of(&refused),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::partition_groups::OFFSET_METADATA_BYTES_MAX;
-use ledgermq_edge::producers::AddTransactionOffsets;
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::kafka::partition_groups::OFFSET_METADATA_BYTES_MAX;
+use ledgermq_edge::kafka::producers::AddTransactionOffsets;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::CallContext;
 use ledgermq_kafka::{
     ErrorCode, TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
@@ -83,5 +83,9 @@ async fn add(
         instance_id: request.group_instance_id,
         offsets,
     };
-    call.edge().add_transaction_offsets(context, add).await.map_err(|error| error_of(call, error, false))
+    call.edge()
+        .kafka()
+        .add_transaction_offsets(context, add)
+        .await
+        .map_err(|error| error_of(call, error, false))
 }

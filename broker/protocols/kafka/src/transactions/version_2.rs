@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::{GroupName, TopicName, features};
-use ledgermq_edge::producers::TransactionPartitions;
+use ledgermq_edge::kafka::producers::TransactionPartitions;
 use ledgermq_kafka::{ApiVersionsResponse, ErrorCode, FinalizedFeature, SupportedFeature};
 use parking_lot::Mutex;
 
@@ -31,7 +31,7 @@ pub(crate) async fn offer_version_2(call: &Call, response: &mut ApiVersionsRespo
         let asked: Vec<_> = cluster
             .groups
             .keys()
-            .map(|group| call.edge().all_know(&call.context, group, features::TRANSACTION_EPOCHS))
+            .map(|group| call.edge().router().all_know(&call.context, group, features::TRANSACTION_EPOCHS))
             .collect();
         Some(join_all(asked).await.iter().all(|known| matches!(known, Ok(true))))
     };

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::devices::{Progress, Source, SubscriptionOptions};
-use ledgermq_edge::devices::{Read, StreamMessage};
-use ledgermq_edge::group_call::Refused;
+use ledgermq_edge::mqtt::{Read, StreamMessage};
+use ledgermq_edge::request::Refused;
 use ledgermq_mqtt::{Ack, Packet, Property, Publish, Qos, Reason, Version};
 use tokio::time::sleep;
 

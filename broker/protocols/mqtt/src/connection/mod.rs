@@ -31,7 +31,7 @@ use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use ledgermq_common::devices::{Bindings, Subscription};
-use ledgermq_edge::devices::{Connected, DeviceError, Disconnect, Link};
+use ledgermq_edge::mqtt::{Connected, DeviceError, Disconnect, Link};
 use ledgermq_edge::sessions::{Channel, Event, Sink};
 use ledgermq_mqtt::{Notice, Packet, Property, Reason, Version};
 use tokio::sync::{Notify, watch};
@@ -108,7 +108,7 @@ impl Connection {
         let retained = retained::Retained::resumed(&state.subscriptions, &state.progress.scan);
         let now = Instant::now();
         let mut connection = Box::new(Self {
-            _channel: front.devices.edge().open_channel(link.context(), NoEvents),
+            _channel: front.devices.clients().open_channel(link.context(), NoEvents),
             front: Arc::clone(front),
             window: Window::new(terms.window, state.progress.in_flight),
             transport,

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use ledgermq_common::devices::{PUBLISH_MESSAGES_MAX, Subscription, SubscriptionOptions};
 use ledgermq_common::subjects::{check_filter, split_share};
-use ledgermq_edge::devices::{self, DeviceError, Rejection};
-use ledgermq_edge::group_call::Refused;
+use ledgermq_edge::mqtt::{self, DeviceError, Rejection};
+use ledgermq_edge::request::Refused;
 use ledgermq_mqtt::{
     Ack, Filter, Packet, Property, Publish, Qos, Reason, RetainHandling, SubAck, Subscribe, Unsubscribe,
     Version,
@@ -41,7 +41,7 @@ pub struct Requests {
 }
 
 enum Request {
-    Publish { packet_id: u16, publish: devices::Publish },
+    Publish { packet_id: u16, publish: mqtt::Publish },
     Release(u16),
     Subscribe(Subscribe),
     Unsubscribe(Unsubscribe),
@@ -74,7 +74,7 @@ impl Requests {
         });
         let message = message_of(self.resolve(topic, alias)?, payload, qos, retain, properties)?;
         let bytes = message.bytes() + ITEM_OVERHEAD_BYTES * message.user_properties.len();
-        let publish = devices::Publish {
+        let publish = mqtt::Publish {
             message,
             packet_id: if qos == Qos::ExactlyOnce { packet_id } else { 0 },
             is_retried: false,
@@ -181,7 +181,7 @@ impl Connection {
             }) {
                 Some(Request::Publish { packet_id, publish }) => {
                     responses.push(Response::Publish(publish.message.qos, packet_id));
-                    messages.push(devices::Publish {
+                    messages.push(mqtt::Publish {
                         is_retried: self.transport.version == Version::V3_1_1,
                         ..publish
                     });

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ledgermq_common::devices::{ScanPosition, Source, Subscription, SubscriptionOptions};
-use ledgermq_edge::devices::RetainedPage;
+use ledgermq_edge::mqtt::RetainedPage;
 use tokio::time::Instant;
 
 use super::Connection;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, abortable};
 use ledgermq_common::devices::{Subscription, SubscriptionOptions};
-use ledgermq_edge::devices::{DeviceError, Receipt, SharedMessage};
+use ledgermq_edge::mqtt::{DeviceError, Receipt, SharedMessage};
 use ledgermq_mqtt::{Packet, Qos};
 use tokio::time::{Instant, sleep};
 

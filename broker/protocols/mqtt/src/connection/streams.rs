@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::devices::{Offsets, Source, Stream};
-use ledgermq_edge::devices::{Read, StreamMessage, StreamPage};
+use ledgermq_edge::mqtt::{Read, StreamMessage, StreamPage};
 use ledgermq_mqtt::{Qos, Reason};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};

@@ -7,7 +7,7 @@ use ledgermq_common::topic_config::{
     CLEANUP_POLICY, FILTER_TYPE, MIXED, ORDER, PERM, QUEUE_TYPE, READ_QUEUES, SYS_FLAG, Values, WRITE_QUEUES,
     validate,
 };
-use ledgermq_edge::group_call::TopicDescription;
+use ledgermq_edge::request::TopicDescription;
 
 const NOT_ATTRIBUTES: [&str; 7] =
     [READ_QUEUES.key, WRITE_QUEUES.key, PERM.key, ORDER.key, SYS_FLAG.key, FILTER_TYPE.key, MIXED.key];

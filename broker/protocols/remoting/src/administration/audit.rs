@@ -1,7 +1,7 @@
 //! The audit event of a request by a RocketMQ 4 tool.
 
 use ledgermq_common::audit::{AuditEvent, Fields, fields, json};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_remoting::codes::known;
 use ledgermq_remoting::frame::Frame;
 

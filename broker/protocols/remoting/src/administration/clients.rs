@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use ledgermq_admin::{Change, Cluster};
 use ledgermq_common::GroupName;
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;

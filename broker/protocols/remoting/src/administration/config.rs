@@ -9,7 +9,7 @@
 use ledgermq_common::names::excerpt;
 use ledgermq_common::topic_config::perm;
 use ledgermq_common::{GroupName, rocketmq_names};
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_remoting::codes::response;
 use ledgermq_remoting::frame::Frame;
 use ledgermq_remoting::headers::SettingsAnswer;
@@ -32,7 +32,7 @@ pub async fn show_broker(
 ) -> Frame {
     // A restriction stores the topic with the name of the broker group, whose description then has the bits.
     let own = match rocketmq_names::topic(group.as_str()) {
-        Ok(name) => front.edge().known_topic(&context.by_this_node(), group, &name).await,
+        Ok(name) => front.edge().metadata().known_topic(&context.by_this_node(), group, &name).await,
         Err(_) => None,
     };
     let value = (perm::READ_WRITE & !own.map_or(0, |own| own.revoked_perm)).to_string();

@@ -16,10 +16,9 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::group_options::GroupOptions;
 use ledgermq_common::limits::GROUP_DISPLAYED_BYTES_MAX;
 use ledgermq_common::{GroupName, QueueOffset, features, rocketmq_names};
-use ledgermq_edge::consumption::SetGroupOptions;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{ConsumerGroupDescription, OffsetQuery};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::consumption::SetGroupOptions;
+use ledgermq_edge::request::{CallContext, ConsumerGroupDescription, OffsetQuery};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
@@ -67,7 +66,7 @@ pub async fn set(
     if let Some(backoff) = asked.group_retry_policy.as_ref().and_then(backoff_of) {
         let name = asked.group_name.clone();
         let set = wire::SetConsumerGroupRequest { name, backoff: Some(backoff), ..Default::default() };
-        for group in front.edge().cluster(context).await?.groups.keys() {
+        for group in front.edge().router().cluster(context).await?.groups.keys() {
             operate(front, group, context, Operation::SetConsumerGroup(set.clone())).await?;
         }
     }
@@ -79,7 +78,11 @@ pub async fn set(
     };
     admin.set_consumer_group(set).await?;
     let consumer_group = members::group_name(&asked.group_name)?;
-    front.edge().set_group_options(group, context, SetGroupOptions { consumer_group, options }).await?;
+    front
+        .edge()
+        .consumer()
+        .set_group_options(group, context, SetGroupOptions { consumer_group, options })
+        .await?;
     Ok(request.answer(response::SUCCESS))
 }
 
@@ -142,7 +145,7 @@ pub async fn delete(
 ) -> Result<Frame, Refusal> {
     let name = &DeleteGroupRequest::read(&request.ext)?.consumer_group;
     let with_offsets = request.ext.get("cleanOffset") == Some("true");
-    let can_clear = front.edge().leaders().feature_level(group) >= features::GROUP_OPTIONS;
+    let can_clear = front.edge().router().leaders().feature_level(group) >= features::GROUP_OPTIONS;
     // The caller may delete the group.
     let own = &context.by_this_node();
     let mut stays = can_clear && !with_offsets && is_of_remoting(front, own, name).await?;
@@ -161,7 +164,7 @@ pub async fn delete(
 
 /// Whether remoting consumers have offsets in any broker group.
 async fn is_of_remoting(front: &Front, context: &CallContext, name: &str) -> Result<bool, Refusal> {
-    for group in front.edge().cluster(context).await?.groups.keys() {
+    for group in front.edge().router().cluster(context).await?.groups.keys() {
         let shown = show(front, group, context, name, false).await?;
         if shown.is_of_remoting || shown.pops {
             return Ok(true);
@@ -212,7 +215,7 @@ async fn clear(
     let is_deleted = shown.members.is_empty();
     let options = GroupOptions { is_deleted, ..Default::default() };
     let set = SetGroupOptions { consumer_group: members::group_name(name)?, options };
-    front.edge().set_group_options(group, context, set).await?;
+    front.edge().consumer().set_group_options(group, context, set).await?;
     Ok(())
 }
 
@@ -231,7 +234,7 @@ pub async fn config(
     let (consumer_group, own) = (consume::consumer_group(&name)?, &context.by_this_node());
     let mut shown = show(front, group, context, &name, false).await?;
     // An older leader does not know the operation.
-    if !shown.exists && front.edge().all_know(context, group, features::GROUP_OPTIONS).await? {
+    if !shown.exists && front.edge().router().all_know(context, group, features::GROUP_OPTIONS).await? {
         operate(front, group, context, Operation::AutoCreateConsumerGroup(name.clone())).await?;
         shown = show(front, group, context, &name, false).await?;
     }
@@ -239,10 +242,10 @@ pub async fn config(
         let remark = format!("consumer group {name} does not exist; create it with `mqadmin updateSubGroup`");
         return Err(Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
     }
-    let options = front.edge().group_options(group, own, &name).await?;
+    let options = front.edge().consumer().group_options(group, own, &name).await?;
     if options.get(&name).is_some_and(|of| of.is_deleted) {
         let set = SetGroupOptions { consumer_group, options: GroupOptions::default() };
-        front.edge().set_group_options(group, own, set).await?;
+        front.edge().consumer().set_group_options(group, own, set).await?;
     }
     Ok(request.answer(response::SUCCESS).with_body(config_of(shown, &options).write()))
 }
@@ -282,7 +285,7 @@ pub async fn configs(
     let all = all(front, group, context).await?;
     let total = i32::try_from(all.len()).unwrap_or(i32::MAX);
     let page = page_of(all, asked.from, asked.groups_max.unwrap_or(PAGE_MAX));
-    let options = front.edge().group_options(group, &context.by_this_node(), "").await?;
+    let options = front.edge().consumer().group_options(group, &context.by_this_node(), "").await?;
     let configs = GroupConfigs {
         subscription_group_table: page
             .map(|shown| (shown.name.clone(), config_of(shown, &options)))
@@ -300,7 +303,7 @@ pub async fn all(
     context: &CallContext,
 ) -> Result<Vec<wire::ConsumerGroup>, Refusal> {
     let (mut all, mut after) = (Vec::new(), String::new());
-    let options = front.edge().group_options(group, &context.by_this_node(), "").await?;
+    let options = front.edge().consumer().group_options(group, &context.by_this_node(), "").await?;
     let is_listed = |shown: &wire::ConsumerGroup| !options.get(&shown.name).is_some_and(|of| of.is_deleted);
     loop {
         let list = wire::ListConsumerGroupsRequest { after, max: 0 };
@@ -397,11 +400,13 @@ pub async fn reset(
                 }
                 None => front
                     .edge()
+                    .consumer()
                     .offset(own, of.clone(), at.map_or(OffsetQuery::End, OffsetQuery::At))
                     .await?
                     .get(),
             };
-            let stored = front.edge().committed(own, of, consume::consumer_group(name)?).await?.offset;
+            let stored =
+                front.edge().consumer().committed(own, of, consume::consumer_group(name)?).await?.offset;
             let offset = stored.filter(|_| only_back).map_or(offset, |stored| offset.min(stored.get()));
             if !only_back || stored != Some(QueueOffset(offset)) {
                 move_queue(front, group, context, (name, topic), queue, offset).await?;
@@ -575,7 +580,7 @@ pub async fn consumed_times(
     let asked = GroupTopicRequest::read(&request.ext)?;
     let queues = admin.queues(group, &asked.topic).await?;
     let progress = progress(front, group, context, Wanted::of(&asked.consumer_group, &asked.topic)).await?;
-    let now_ms = front.edge().now().get();
+    let now_ms = front.edge().router().now().get();
     let times = queues.into_iter().map(|queue| {
         let at = progress.iter().find(|at| at.queue == queue.id);
         let first = queue.first_stored_ms.map_or(-1, signed);

@@ -14,10 +14,9 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::{BodyEncoding, Message, MessageProperties, MessageType};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{GroupName, PhysicalOffset, QueueId, QueueOffset, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::found::{self, HALF_TOPIC, PARKED_TOPIC};
-use ledgermq_edge::group_call::{Code, DeadLetterOrigin, Delivered, GroupRequest, GroupResponse};
-use ledgermq_edge::users::Intent;
+use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::request::wire::found::{self, HALF_TOPIC, PARKED_TOPIC};
+use ledgermq_edge::request::{CallContext, Code, DeadLetterOrigin, Delivered, GroupRequest, GroupResponse};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::find_messages::By as FindBy;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -208,7 +207,7 @@ pub(super) async fn find(
     query: wire::FindMessages,
 ) -> Result<Found, Refusal> {
     let operation = wire::GroupOperation { operation: Some(Operation::FindMessages(query.clone())) };
-    match front.edge().call(group, context, &GroupRequest::Operation(operation)).await? {
+    match front.edge().router().call(group, context, &GroupRequest::Operation(operation)).await? {
         GroupResponse::Operation(wire::GroupOperationResult {
             result: Some(Answered::FoundMessages(page)),
         }) => {

@@ -38,9 +38,7 @@ mod users;
 
 use ledgermq_admin::{AdminService, Change, Cluster};
 use ledgermq_common::GroupName;
-use ledgermq_edge::codes::CallFailed;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, Refused};
+use ledgermq_edge::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{GroupOperation, GroupOperationResult};
@@ -208,7 +206,7 @@ async fn query(
             queue_index::show(front, admin, group, connection, context, request).await
         }
         request::GET_BROKER_RUNTIME_INFO => {
-            figures::runtime_info(admin, group, front.edge().now(), request).await
+            figures::runtime_info(admin, group, front.edge().router().now(), request).await
         }
         request::VIEW_BROKER_STATS_DATA => figures::counter(admin, group, request).await,
         request::GET_BROKER_CONFIG => {
@@ -221,7 +219,7 @@ async fn query(
         | request::CLEAN_UNUSED_TOPIC
         | request::DELETE_EXPIRED_COMMITLOG => Ok(request.answer(response::SUCCESS)),
         request::GET_SYSTEM_TOPIC_LIST_FROM_BROKER => {
-            let cluster = front.edge().cluster(context).await?;
+            let cluster = front.edge().router().cluster(context).await?;
             let topic_list = builtin::system_names(&cluster.name, std::iter::once(group));
             Ok(request.answer(response::SUCCESS).with_body(TopicList { topic_list }.write()))
         }
@@ -238,7 +236,7 @@ async fn operate(
 ) -> Result<Answered, Refusal> {
     ledgermq_admin::check_names(&operation)?;
     let operation = GroupRequest::Operation(GroupOperation { operation: Some(operation) });
-    match front.edge().call(group, context, &operation).await? {
+    match front.edge().router().call(group, context, &operation).await? {
         GroupResponse::Operation(GroupOperationResult { result: Some(result) }) => Ok(result),
         GroupResponse::Refused(Refused { code: Code::NotImplemented, .. }) => {
             let remark = format!("broker group {group} is led by an older release; upgrade all brokers");

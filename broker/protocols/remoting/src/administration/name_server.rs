@@ -10,8 +10,8 @@ use ledgermq_admin::AdminService;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::topic_config::perm;
 use ledgermq_common::{GroupName, features, rocketmq_names};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::users::home_of;
+use ledgermq_edge::request::CallContext;
+use ledgermq_edge::request::topology::home_of;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
@@ -31,11 +31,11 @@ pub async fn read_kv(front: &Front, context: &CallContext, request: &Frame) -> R
     let remark = format!("namespace \"{}\" has no entry{wanted}", excerpt(&namespace));
     let not_found = Refusal::new(response::QUERY_NOT_FOUND, remark);
     let home = home(front, context).await?;
-    if !front.edge().all_know(context, &home, features::TOPIC_CONFIG).await? {
+    if !front.edge().router().all_know(context, &home, features::TOPIC_CONFIG).await? {
         // The level is unknown without a leader, too. Only a leader's response proves that there is no entry.
         let list = wire::ListConsumerGroupsRequest { after: String::new(), max: 1 };
         operate(front, &home, context, Operation::ListConsumerGroups(list)).await?;
-        if !front.edge().all_know(context, &home, features::TOPIC_CONFIG).await? {
+        if !front.edge().router().all_know(context, &home, features::TOPIC_CONFIG).await? {
             return Err(not_found);
         }
     }
@@ -67,7 +67,7 @@ pub async fn write_kv(front: &Front, context: &CallContext, request: &Frame) -> 
 pub async fn set_write_perm(front: &Front, context: &CallContext, request: &Frame) -> Result<Frame, Refusal> {
     let wiped = request.code == request::WIPE_WRITE_PERM_OF_BROKER;
     let name = BrokerRequest::read(&request.ext)?.broker_name;
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let mut count = 0;
     if let Some((group, _)) = cluster.groups.get_key_value(name.as_str()) {
         let revoked = if wiped { perm::WRITE } else { 0 };
@@ -89,7 +89,7 @@ pub(super) async fn set_revoked_perm(
     revoked: u8,
 ) -> Result<usize, Refusal> {
     let count = topics::all(front, group, context).await?.len();
-    if revoked != 0 && front.edge().all_know(context, group, features::TOPIC_CONFIG).await? {
+    if revoked != 0 && front.edge().router().all_know(context, group, features::TOPIC_CONFIG).await? {
         // The routes of built-in topics read the flag from this topic.
         builtin::store(front, context, group, group.as_str(), 1).await?;
     }
@@ -102,7 +102,7 @@ pub(super) async fn set_revoked_perm(
 }
 
 async fn home(front: &Front, context: &CallContext) -> Result<GroupName, Refusal> {
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     let home = home_of(&cluster).map(|home| home.name.clone());
     home.ok_or_else(|| Refusal::new(response::SYSTEM_ERROR, "the cluster has no broker group"))
 }

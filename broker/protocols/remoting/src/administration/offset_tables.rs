@@ -1,7 +1,7 @@
 //! GET_ALL_CONSUMER_OFFSET (43): the offsets of all consumer groups in one broker group.
 
 use ledgermq_common::GroupName;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use ledgermq_admin::Cluster;
 use ledgermq_common::GroupName;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin::FindMessages;
 use ledgermq_proto::admin::find_messages::{By, Position};
 use ledgermq_remoting::bodies::{Body as _, QueueIndex, QueueIndexEntry, SubscriptionOfTopic};

@@ -18,9 +18,7 @@ use ledgermq_common::message::MessageType;
 use ledgermq_common::names::{is_system_topic, retry_topic};
 use ledgermq_common::topic_config::{FILTER_TYPE, MESSAGE_TYPE, ORDER, PERM, SYS_FLAG};
 use ledgermq_common::{GroupName, TopicName, rocketmq_names};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::TopicDescription;
+use ledgermq_edge::request::{CallContext, TopicDescription, topic_not_found};
 use ledgermq_proto::admin::show_topic_response::Queue;
 use ledgermq_remoting::bodies::{
     Body as _, DataVersion, MessageQueue, QueueOffsets, TopicConfig, TopicConfigs, offset_table,
@@ -188,7 +186,7 @@ async fn one(
     let name = rocketmq_names::topic(topic)
         .map_err(|error| Refusal::new(response::TOPIC_NOT_EXIST, error.to_string()))?;
     let stored = topic_config::stored(front, context, group, &name).await?;
-    let cluster = front.edge().cluster(context).await?;
+    let cluster = front.edge().router().cluster(context).await?;
     builtin::describe(front, &cluster.name, group, &name, stored).ok_or_else(|| topic_not_found(topic).into())
 }
 
@@ -199,8 +197,8 @@ pub async fn all(
     group: &GroupName,
     context: &CallContext,
 ) -> Result<Vec<TopicDescription>, Refusal> {
-    let cluster = front.edge().cluster(context).await?;
-    let stored = front.edge().list_topics(context, group, "", usize::MAX).await?;
+    let cluster = front.edge().router().cluster(context).await?;
+    let stored = front.edge().metadata().list_topics(context, group, "", usize::MAX).await?;
     let consumer_groups = groups::all(front, group, context).await?;
     let retries =
         consumer_groups.iter().filter_map(|known| rocketmq_names::topic(&retry_topic(&known.name)).ok());

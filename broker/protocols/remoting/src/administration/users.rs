@@ -10,7 +10,7 @@
 
 use ledgermq_access::{PolicyKind, ResourceKind, UserStatus};
 use ledgermq_admin::{Cluster, Error, ErrorKind};
-use ledgermq_edge::users::wire::read_rule;
+use ledgermq_edge::policy::users::wire::read_rule;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_remoting::bodies::{AclInfo, Body as _, PolicyEntry, PolicyInfo, UserInfo};

@@ -33,9 +33,11 @@ pub(super) async fn send(
             let batch =
                 packer.finish(send.topic.clone(), Some(send.queue), connection.peer_text().to_owned());
             let appended = match batch.filter(|_| !attempt.needs_nonce()) {
-                Some(batch) => {
-                    edge.append_packed(&send.context, &send.admitted, group, batch).await.transpose()
-                }
+                Some(batch) => edge
+                    .producer()
+                    .append_packed(&send.context, &send.admitted, group, batch)
+                    .await
+                    .transpose(),
                 None => None,
             };
             let stored = match appended {
@@ -64,9 +66,9 @@ pub(super) async fn send(
     let messages = Arc::new(messages);
     let mut result = match stored {
         Some(stored) => Ok(stored),
-        None => {
-            outcome(edge.send_to(&send.context, &[&send.admitted], group, &send.topic, &messages, 0).await)
-        }
+        None => outcome(
+            edge.producer().send_to(&send.context, &[&send.admitted], group, &send.topic, &messages, 0).await,
+        ),
     };
     if result.as_ref().is_ok_and(|stored| attempt.is_ambiguous(stored)) {
         store_unless_retry(front, group, connection, (send, &mut attempt), &messages, &mut result).await;

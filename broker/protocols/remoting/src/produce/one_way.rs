@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ledgermq_common::GroupName;
 use ledgermq_common::message::Message;
-use ledgermq_common::quota::Throttled;
 use ledgermq_remoting::codes::response;
 use tokio::sync::Mutex;
 
@@ -99,8 +98,5 @@ async fn store_in_turn(
 
 /// `None` unless a `pace` rule rejected the send.
 fn retry_after(outcome: &Outcome) -> Option<Duration> {
-    let refusal = outcome.as_ref().err().filter(|refusal| refusal.code == response::FLOW_CONTROL)?;
-    Throttled::parse(&refusal.remark)
-        .filter(|throttled| throttled.is_paced)
-        .map(|throttled| throttled.retry_after)
+    outcome.as_ref().err()?.retry_after
 }

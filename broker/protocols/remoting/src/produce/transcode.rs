@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 use ledgermq_common::remoting_fields::{RemotingFields, is_reserved};
-use ledgermq_edge::record_batches::packing::is_worth_packing;
-use ledgermq_edge::record_batches::{Packer, PlainMessage};
+use ledgermq_edge::produce::record_batches::packing::is_worth_packing;
+use ledgermq_edge::produce::record_batches::{Packer, PlainMessage};
 use ledgermq_remoting::headers::SendRequest;
 use ledgermq_remoting::record::{PROPERTIES_BYTES_MAX, Properties, SysFlag, batch};
 

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::coordinator::{ChangedGroups, Generation, WatchGroups};
-use ledgermq_edge::group_call::GroupResponse;
+use ledgermq_edge::request::coordinator::{ChangedGroups, Generation, WatchGroups};
+use ledgermq_edge::request::{CallContext, GroupResponse};
 use ledgermq_state::ConsumerGroupId;
 use tokio::sync::watch::{Receiver, Sender};
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use ledgermq_common::QueueId;
-use ledgermq_edge::coordinator::{QueueLocks, TopicQueue};
-use ledgermq_edge::group_call::GroupResponse;
+use ledgermq_edge::request::GroupResponse;
+use ledgermq_edge::request::coordinator::{QueueLocks, TopicQueue};
 use ledgermq_state::{Answer, ClientHash, Command, TopicId, UnlockQueues, UnlockedQueue};
 
 use super::enter_term;

@@ -12,8 +12,10 @@
 use ledgermq_common::TopicName;
 use ledgermq_common::limits::{GROUP_MEMBERS_MAX, MEMBERS_BYTES_MAX};
 use ledgermq_common::names::retry_topic;
-use ledgermq_edge::coordinator::{DescribeGroup, Generation, JoinGroup, Joined, LeaveGroup, Membership};
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
+use ledgermq_edge::request::coordinator::{
+    DescribeGroup, Generation, JoinGroup, Joined, LeaveGroup, Membership,
+};
+use ledgermq_edge::request::{Code, GroupResponse, Refused};
 use ledgermq_proto::admin::GroupMember;
 use ledgermq_proto::admin::group_member::TopicSubscription as ShownSubscription;
 use ledgermq_proto::peer::{MemberDetails, joined_member};

@@ -1,4 +1,4 @@
-//! The leader's side of the [group coordinator](ledgermq_edge::coordinator).
+//! The leader's side of the [group coordinator](ledgermq_edge::consume::coordinator).
 //!
 //! | Module | Subject |
 //! |---|---|
@@ -19,9 +19,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use ledgermq_common::{Term, features};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::coordinator::CoordinatorRequest;
-use ledgermq_edge::group_call::{Code, GroupResponse, Refused};
+use ledgermq_edge::request::coordinator::CoordinatorRequest;
+use ledgermq_edge::request::{CallContext, Code, GroupResponse, Refused};
 use parking_lot::Mutex;
 use tokio::time::MissedTickBehavior;
 

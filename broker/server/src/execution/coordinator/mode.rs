@@ -20,7 +20,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use ledgermq_common::ConsumerGroupName;
 use ledgermq_common::limits::CLIENT_EXPIRY_MS;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::{Answer, ClientHash, ConsumerGroupId, ConsumerGroupView, GroupMode, ModePlan};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -29,7 +29,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{partition_history, selected_topic, stats};
-use crate::execution::partition_groups::lag as partition_lag;
+use crate::execution::kafka::partition_groups::lag as partition_lag;
 use crate::execution::{Ended, HostedGroup};
 
 const KEPT_MS: u64 = 15 * 60 * 1000;

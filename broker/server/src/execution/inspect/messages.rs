@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::recall_handle::RecallHandle;
 use ledgermq_common::{PhysicalOffset, QueueId};
-use ledgermq_edge::codes::topic_not_found;
+use ledgermq_edge::request::topic_not_found;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::inspection::{ReadTimers, TimerKey};
 use ledgermq_proto::admin::query_messages_request::By;

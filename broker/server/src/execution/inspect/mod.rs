@@ -17,8 +17,7 @@ mod stats;
 
 use std::sync::Arc;
 
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::{Code, Refused};
+use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::inspection::Kind;
 use ledgermq_state::TopicId;

@@ -5,7 +5,7 @@ use ledgermq_proto::admin::HistoryPoint;
 use ledgermq_proto::admin::inspected::{PartitionLag, PartitionLags, Sample};
 use ledgermq_proto::admin::inspection::ReadHistory;
 
-use crate::execution::partition_groups::lag::key_of;
+use crate::execution::kafka::partition_groups::lag::key_of;
 
 /// Adds the subscriptions that the request selects.
 pub fn add_to(point: &mut HistoryPoint, lags: &PartitionLags, request: &ReadHistory) {

@@ -11,7 +11,7 @@ use ledgermq_state::{ConsumerGroupId, GroupMode, QueueLag, TopicId, TopicView};
 use super::history::rates_in;
 use crate::execution::HostedGroup;
 use crate::execution::coordinator::members;
-use crate::execution::partition_groups::lag as partition_lag;
+use crate::execution::kafka::partition_groups::lag as partition_lag;
 
 /// Of one response. Beyond it the response is marked as truncated.
 const SUBSCRIPTIONS_MAX: usize = 50_000;

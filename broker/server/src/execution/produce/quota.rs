@@ -1,13 +1,12 @@
-//! Describes a send to the [quotas](ledgermq_edge::quotas).
+//! Describes a send to the [quotas](ledgermq_edge::policy::quotas).
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::edge::answer_by;
-use ledgermq_edge::quotas::{Admission, Amount, Pass, Sending};
+use ledgermq_edge::policy::quotas::{Admission, Amount, Pass, Sending};
+use ledgermq_edge::request::{CallContext, answer_by};
 use tokio::time::Instant;
 
 use super::{HostedGroup, Sent};

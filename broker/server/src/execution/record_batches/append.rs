@@ -15,12 +15,13 @@ use std::sync::Arc;
 
 use ledgermq_common::message::{MessageProperties, MessageType};
 use ledgermq_common::{QueueOffset, features};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupResponse, NotExecuted, Refused, SendRequest};
-use ledgermq_edge::keys::key_missing;
-use ledgermq_edge::quotas::{Admission, Amount, Pass, Sending};
-use ledgermq_edge::record_batches::{Appended, BatchRejection, NewBatch, RecordResponse, packing};
+use ledgermq_edge::policy::quotas::{Admission, Amount, Pass, Sending};
+use ledgermq_edge::produce::keys::key_missing;
+use ledgermq_edge::produce::record_batches::packing;
+use ledgermq_edge::request::records::{Appended, BatchRejection, NewBatch, RecordResponse};
+use ledgermq_edge::request::{
+    CallContext, Code, GroupResponse, NotExecuted, Refused, SendRequest, topic_not_found,
+};
 use ledgermq_records::Origin;
 use ledgermq_state::{
     Answer, AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchRefusal, BatchSource, Generation,

@@ -16,11 +16,9 @@ use std::sync::Arc;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::topic_config::TopicConfig;
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::quotas::{Amount, Consumer, Grant};
-use ledgermq_edge::record_batches::{Bounds, Fetch, FetchQueue, FetchedBatch, FetchedQueue};
+use ledgermq_edge::policy::quotas::{Amount, Consumer, Grant};
+use ledgermq_edge::request::records::{Bounds, Fetch, FetchQueue, FetchedBatch, FetchedQueue};
+use ledgermq_edge::request::{CallContext, Refused, topic_not_found};
 use ledgermq_records::{Batch, BatchBuilder, Codec, HEADER_BYTES};
 use ledgermq_state::{Isolation, Span, SpanContent, SpanMarker, TopicId, TopicView};
 

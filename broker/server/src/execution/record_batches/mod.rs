@@ -1,4 +1,4 @@
-//! Requests about [record batches](ledgermq_edge::record_batches) on the leader.
+//! Requests about [record batches](ledgermq_edge::produce::record_batches) on the leader.
 //!
 //! | Module | Request |
 //! |---|---|
@@ -17,9 +17,8 @@ mod timestamp;
 pub(super) mod watchers;
 
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{Code, GroupRequest, GroupResponse, NotExecuted, Refused};
-use ledgermq_edge::record_batches::{BatchRejection, Bounds, RecordRequest, RecordResponse};
+use ledgermq_edge::request::records::{BatchRejection, Bounds, RecordRequest, RecordResponse};
+use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, NotExecuted, Refused};
 use ledgermq_state::{QueueBounds, TopicView};
 
 use super::hosted_group::{Ended, HostedGroup};

@@ -9,9 +9,8 @@ use std::ops::Range;
 use ledgermq_common::ids::leader_epoch;
 use ledgermq_common::topic_config::TopicConfig;
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_edge::codes::topic_not_found;
-use ledgermq_edge::group_call::Refused;
-use ledgermq_edge::record_batches::{Position, Seek, SeekTarget};
+use ledgermq_edge::request::records::{Position, Seek, SeekTarget};
+use ledgermq_edge::request::{Refused, topic_not_found};
 use ledgermq_state::{Span, SpanContent, TopicId};
 
 use super::{queue_bounds, timestamp};

@@ -4,8 +4,7 @@
 //! for it before it is there; what they want of it is known before its first message is stored.
 
 use ledgermq_common::ConsumerGroupName;
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::{GroupResponse, Subscribe};
+use ledgermq_edge::request::{CallContext, GroupResponse, Subscribe};
 use ledgermq_state::MessageType;
 
 use super::*;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ledgermq_broker::config::GroupEntry;
 use ledgermq_common::message::Message;
 use ledgermq_common::{GroupName, TopicName};
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 
 use super::*;
 use crate::support::PATIENCE;
@@ -34,7 +34,9 @@ fn a_compacted_topic_keeps_the_latest_message_of_each_key_across_a_restart() {
     unplaced.properties.keys = vec!["item-8".to_owned()];
     let stored = cluster.nodes[0].at_edge(async |edge| {
         let (context, messages) = (CallContext::internal(PATIENCE), Arc::new(vec![unplaced]));
-        edge.send_to(&context, &[&edge.admit_send()?], &group, &topic, &messages, 0).await
+        edge.producer()
+            .send_to(&context, &[&edge.producer().admit_send()?], &group, &topic, &messages, 0)
+            .await
     });
     assert!(matches!(stored, Ok(None)), "{stored:?}");
 

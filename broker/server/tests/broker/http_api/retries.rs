@@ -3,7 +3,7 @@
 use ledgermq_broker::config::GroupEntry;
 use ledgermq_common::TopicName;
 use ledgermq_common::message::Message;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 
 use super::*;
 
@@ -47,7 +47,9 @@ fn a_retry_meets_its_first_attempt_in_another_broker_group() {
             let message = Message::new(topic.clone(), id.clone(), id.clone().into());
             let sent = cluster.nodes[0].at_edge(async |edge| {
                 let context = CallContext::internal(crate::support::PATIENCE);
-                edge.send(&context, &edge.admit_send()?, &mut vec![message].into()).await
+                edge.producer()
+                    .send(&context, &edge.producer().admit_send()?, &mut vec![message].into())
+                    .await
             });
             sent.expect("a send");
         }

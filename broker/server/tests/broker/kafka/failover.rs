@@ -72,7 +72,7 @@ fn a_draining_node_sends_its_clients_to_the_leader_unless_that_has_no_port() {
     });
     let node = &cluster.nodes[0];
     Client::of(node).create("orders");
-    node.at_edge(async |edge| edge.drain().begin());
+    node.at_edge(async |edge| edge.router().drain().begin());
     let fetch_error = || {
         let response = Client::of(node).call(12, &fetch_request("orders", &[(0, 0)], 0));
         response.responses[0].partitions[0].error_code

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use ledgermq_broker::offline::recover::Recovery;
 use ledgermq_common::TopicName;
 use ledgermq_common::recall_handle::RecallHandle;
-use ledgermq_edge::context::CallContext;
+use ledgermq_edge::request::CallContext;
 use ledgermq_kafka::*;
 use ledgermq_proto::rocketmq::Code;
 use ledgermq_records::Codec;
@@ -96,7 +96,7 @@ fn schedule(node: &Node) -> RecallHandle {
 fn recalls(node: &Node, handle: RecallHandle) -> bool {
     let topic = TopicName::parse("reminders").expect("a name");
     node.at_edge(async |edge| {
-        edge.recall(&CallContext::internal(PATIENCE), topic, &handle.encode()).await.is_ok()
+        edge.producer().recall(&CallContext::internal(PATIENCE), topic, &handle.encode()).await.is_ok()
     })
 }
 

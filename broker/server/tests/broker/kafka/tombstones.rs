@@ -5,8 +5,7 @@ use std::sync::Arc;
 use ledgermq_common::headers::NULL_BODY_PROPERTY;
 use ledgermq_common::message::Message;
 use ledgermq_common::{GroupName, QueueId, TopicName};
-use ledgermq_edge::context::CallContext;
-use ledgermq_edge::group_call::Code;
+use ledgermq_edge::request::{CallContext, Code};
 use ledgermq_records::{BatchBuilder, Codec};
 use serde_json::{Value, json};
 
@@ -39,7 +38,7 @@ fn a_deletion_reaches_each_queue_that_has_the_key_and_its_retry_loses_no_later_v
     let (topic, context) = (TopicName::parse("users").expect("a name"), || CallContext::internal(PATIENCE));
     for (number, node) in cluster.nodes.iter().enumerate() {
         eventually("the policy", || {
-            let parts = node.at_edge(async |edge| edge.locate(&context(), &topic).await).ok()?;
+            let parts = node.at_edge(async |edge| edge.metadata().locate(&context(), &topic).await).ok()?;
             (parts.iter().filter(|part| part.description.config.is_compacted()).count() == 2).then_some(())
         });
         // The broker places this key in partition 3.
@@ -48,14 +47,19 @@ fn a_deletion_reaches_each_queue_that_has_the_key_and_its_retry_loses_no_later_v
         tombstone.properties.user.insert(NULL_BODY_PROPERTY.to_owned(), "true".to_owned());
         let delete = || {
             let mut messages = Arc::new(vec![tombstone.clone()]);
-            node.at_edge(async |edge| edge.send(&context(), &edge.admit_send()?, &mut messages).await)
-                .expect("stored")
+            node.at_edge(async |edge| {
+                edge.producer().send(&context(), &edge.producer().admit_send()?, &mut messages).await
+            })
+            .expect("stored")
         };
         for partition in [0, 1, 5, 6] {
             write(&mut client, partition, "abc", Some(b"address"));
         }
         let batch = node.at_edge(async |edge| {
-            edge.store_batch(&context(), &edge.admit_send()?, vec![tombstone.clone()], "").await.map(drop)
+            edge.producer()
+                .store_batch(&context(), &edge.producer().admit_send()?, vec![tombstone.clone()], "")
+                .await
+                .map(drop)
         });
         assert_eq!(batch.map_err(|refused| refused.code), Err(Code::PreconditionFailed));
 
@@ -88,7 +92,9 @@ fn a_send_that_is_rejected_for_a_queue_or_a_key_deletes_nothing() {
     ] {
         let (context, messages) = (CallContext::internal(PATIENCE), Arc::new(messages));
         let sent = node.at_edge(async |edge| {
-            edge.send_to(&context, &[&edge.admit_send()?], &group, &topic, &messages, 0).await
+            edge.producer()
+                .send_to(&context, &[&edge.producer().admit_send()?], &group, &topic, &messages, 0)
+                .await
         });
         assert_eq!(sent.map(drop).map_err(|refused| refused.code), Err(code));
         assert_eq!(last_values(&mut client, 2), [Some(true), None], "the value is lost");

@@ -93,7 +93,7 @@ fn a_drained_node_keeps_its_connections_and_sends_new_ones_elsewhere() {
     let cluster = start(1);
     let node = &cluster.nodes[0];
     let mut connected = Mqtt::connect(node, &transient("connected"));
-    node.at_edge(async |edge| edge.drain().begin());
+    node.at_edge(async |edge| edge.router().drain().begin());
     assert_eq!(Mqtt::try_connect(node, &transient("late")).1.reason, Reason::USE_ANOTHER_SERVER);
     connected.publish("a", ["m"]);
 }

@@ -4,8 +4,8 @@ use bytes::{BufMut as _, Bytes};
 use futures_util::FutureExt as _;
 use ledgermq_common::message::MessageType;
 use ledgermq_common::{QueueId, rocketmq_names};
-use ledgermq_edge::record_batches::packing;
-use ledgermq_edge::{group_call, validate};
+use ledgermq_edge::produce::record_batches::packing;
+use ledgermq_edge::request::{self, validate};
 
 use super::*;
 use crate::incoming::{Request, Sent, stored_body};
@@ -58,7 +58,7 @@ fn transcodes_exactly(header: &SendRequest, body: &[u8]) -> bool {
     }
     assert!(messages.iter().map(|message| &message.id).eq(ids));
     let messages = Arc::new(messages);
-    let send = group_call::SendRequest { topic: topic.clone(), messages, generation: 0, is_joined: false };
+    let send = request::SendRequest { topic: topic.clone(), messages, generation: 0, is_joined: false };
     assert!(packing::is_candidate(&send));
     let expected = packing::pack(&send, packing::identity(&send.messages), request.now).unwrap();
     assert_eq!(packer.finish(topic, Some(QueueId(2)), "host".to_owned()), Some(expected));

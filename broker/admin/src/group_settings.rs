@@ -1,0 +1,60 @@
+//! Copies the settings of consumer groups to a broker group that joins the cluster or a topic.
+
+use std::collections::BTreeMap;
+
+use ledgermq_common::GroupName;
+use ledgermq_proto::admin::group_operation::Operation;
+use ledgermq_proto::admin::{self as wire, retry_policy, set_consumer_group_request};
+
+use crate::{Cluster, Result};
+
+/// Copies the settings of all consumer groups from the oldest broker group to one that was added later. Equal
+/// settings are not written again, so each retry gets further.
+pub async fn copy_settings(cluster: &Cluster, to: &GroupName) -> Result<()> {
+    // The permission to add a broker group or to spread a topic covers this step.
+    let cluster = &cluster.as_node();
+    let present = settings_in(cluster, to).await?;
+    for (name, settings) in settings_in(cluster, &cluster.home()?).await? {
+        if present.get(&name) != Some(&settings) {
+            cluster.operate::<()>(to, Operation::SetConsumerGroup(settings)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn settings_in(
+    cluster: &Cluster,
+    group: &GroupName,
+) -> Result<BTreeMap<String, wire::SetConsumerGroupRequest>> {
+    let (mut all, mut after) = (BTreeMap::new(), String::new());
+    loop {
+        let list = Operation::ListConsumerGroups(wire::ListConsumerGroupsRequest { after, max: 0 });
+        let page: wire::ListConsumerGroupsResponse = cluster.operate(group, list).await?;
+        all.extend(page.consumer_groups.into_iter().map(|shown| (shown.name.clone(), settings_of(shown))));
+        if page.next.is_empty() {
+            return Ok(all);
+        }
+        after = page.next;
+    }
+}
+
+fn settings_of(shown: wire::ConsumerGroup) -> wire::SetConsumerGroupRequest {
+    let (retry, attributes) = (shown.retry.unwrap_or_default(), shown.attributes.unwrap_or_default());
+    wire::SetConsumerGroupRequest {
+        name: shown.name,
+        fifo: Some(shown.fifo),
+        max_attempts: retry.max_attempts,
+        backoff: retry.backoff.map(|backoff| match backoff {
+            retry_policy::Backoff::Exponential(of) => set_consumer_group_request::Backoff::Exponential(of),
+            retry_policy::Backoff::Customised(of) => set_consumer_group_request::Backoff::Customised(of),
+        }),
+        priority_factor: Some(attributes.priority_factor),
+        // The first subscription binds it, and only in the broker groups that have its lite topics.
+        lite_bind_topic: Some(attributes.lite_bind_topic).filter(|topic| !topic.is_empty()),
+        lite_exclusive: Some(attributes.lite_exclusive),
+        lite_client_quota: Some(attributes.lite_client_quota),
+        lite_reset_offset_exclusive: Some(attributes.lite_reset_offset_exclusive),
+        lite_reset_offset_unsubscribe: Some(attributes.lite_reset_offset_unsubscribe),
+        pops: Some(shown.pops),
+    }
+}

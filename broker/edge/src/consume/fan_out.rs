@@ -1,0 +1,180 @@
+//! One poll of several broker groups.
+//!
+//! A simple consumer asks one broker group at a time, and waits there while messages lie in another. So its
+//! poll goes to every group that has the topic, and whichever has something answers.
+//!
+//! The group that was named is asked first and the next ones a moment later each, so a group that has
+//! messages is not raced. Those that lose give back at once what they were about to deliver.
+//!
+//! | A group answers | What is done |
+//! |---|---|
+//! | messages | that is the answer |
+//! | none before the poll is over, because its leader leaves | that is the answer: the client asks again |
+//! | none at the end of the poll | another group may be about to deliver: the answer if none does |
+//! | it does not have the topic, forbids reading it, has no room for a poll, or has no leader | the others are waited for; the answer if they all do |
+//! | nothing, it may have the topic, and the client wants outages reported | the others are waited for; the answer unless one of them has messages |
+//! | anything else is wrong with the request | that is the answer |
+//!
+//! The leader of a group may die with messages that it granted to a poll of which nobody waits for the answer
+//! any more, or nobody can repeat it in time. They would be hidden until their leases end, and with order all
+//! that comes after them. So the next leader is asked for them, and hears that nobody got them:
+//!
+//! | The poll of a group ends | The next leader is asked |
+//! |---|---|
+//! | with an answer | never |
+//! | without one, after its leader was lost | as soon as there is one |
+//! | withdrawn, or with no answer in time, while a leader has it | if there is one within [`GIVES_BACK_WITHIN`]; else the leader that has it gives back what it granted |
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use ledgermq_common::{GroupName, Term};
+use tokio::time::{Instant, sleep_until};
+
+use super::Consumer;
+use crate::consume::receive::OnOutage;
+use crate::request::topology::TopicKnowledge;
+use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, ReceiveRequest};
+
+/// Between the first looks into two groups: enough for an answer of one that has messages, on a busy machine
+/// too. A short poll leaves less: each group needs its time in it.
+const NEXT_GROUP_AFTER: Duration = Duration::from_millis(250);
+/// A leader ends a poll that found nothing so much before its time at most.
+const AT_THE_END: Duration = Duration::from_millis(100);
+/// A group that has no leader for longer gives the messages back by the end of their leases.
+const LEADER_AWAITED: Duration = Duration::from_secs(30);
+/// A leader that lives has given back by then what it granted to a poll that was withdrawn.
+const GIVES_BACK_WITHIN: Duration = Duration::from_secs(5);
+
+/// Polls that go on after a lost leader. What is left of them when this is dropped is settled.
+struct Polls<'a> {
+    consumer: &'a Consumer,
+    context: &'a CallContext,
+    request: &'a GroupRequest,
+    groups: Vec<PollOf<'a>>,
+}
+
+struct PollOf<'a> {
+    group: &'a GroupName,
+    /// A leader was lost that had it, and no other has answered it since.
+    may_have_executed: AtomicBool,
+    /// It was asked, and has no answer.
+    waits: AtomicBool,
+}
+
+impl Drop for Polls<'_> {
+    fn drop(&mut self) {
+        let GroupRequest::Receive(receive) = self.request else { return };
+        for poll in &self.groups {
+            let is_lost = poll.may_have_executed.load(Ordering::Relaxed);
+            if !is_lost && !poll.waits.load(Ordering::Relaxed) {
+                continue;
+            }
+            let (consumer, group) = (self.consumer.clone(), poll.group.clone());
+            let leader_had_it = (!is_lost).then(|| consumer.router.caller().leaders().get(&group).term);
+            // The attempt is the same, so it is answered with what the lost leader granted, and nothing else.
+            let receive = ReceiveRequest { batch_size: 0, ..receive.clone() };
+            let context = self.context.clone();
+            tokio::spawn(async move { consumer.settle(&group, leader_had_it, context, receive).await });
+        }
+    }
+}
+
+impl Consumer {
+    /// The groups that a poll goes to, the named one first.
+    pub(crate) fn groups_of_poll(&self, named: GroupName, receive: &ReceiveRequest) -> Vec<GroupName> {
+        let cluster = self.router.topology().cluster();
+        // Push consumers are assigned every group, and poll each.
+        let all = cluster.iter().filter(|_| !receive.auto_renew).flat_map(|cluster| cluster.groups.keys());
+        let others: Vec<GroupName> = all.filter(|group| **group != named).cloned().collect();
+        std::iter::once(named).chain(others).collect()
+    }
+
+    /// Has given back what a poll was granted that nobody waits for, if the leader that granted it dies.
+    async fn settle(
+        &self,
+        group: &GroupName,
+        leader_had_it: Option<Term>,
+        context: CallContext,
+        receive: ReceiveRequest,
+    ) {
+        let caller = self.router.caller();
+        if let Some(term) = leader_had_it
+            && !caller.is_led_anew(group, term, Instant::now() + GIVES_BACK_WITHIN).await
+        {
+            return;
+        }
+        let now = Instant::now();
+        let deadline = now + LEADER_AWAITED;
+        let request = GroupRequest::Receive(ReceiveRequest { poll_until: now, ..receive });
+        // The answer is dropped unread, which gives its messages back.
+        drop(caller.call(group, &CallContext { deadline, ..context }, &request, deadline).await);
+    }
+
+    /// The first group that has messages answers.
+    pub(crate) async fn receive_from_any(
+        &self,
+        context: &CallContext,
+        groups: &[GroupName],
+        request: &GroupRequest,
+        until: Instant,
+        on_outage: OnOutage,
+    ) -> Result<GroupResponse, CallFailed> {
+        let no = || AtomicBool::new(false);
+        let asked = groups.iter().map(|group| PollOf { group, may_have_executed: no(), waits: no() });
+        let asked = Polls { consumer: self, context, request, groups: asked.collect() };
+        let mut begins = Instant::now();
+        let poll_until = match request {
+            GroupRequest::Receive(receive) => receive.poll_until,
+            _ => until,
+        };
+        let share = poll_until.saturating_duration_since(begins) / (2 * groups.len().max(1) as u32);
+        let mut polls = FuturesUnordered::new();
+        for PollOf { group, may_have_executed, waits } in &asked.groups {
+            polls.push(async move {
+                // A timer for a time that has come still waits for the next millisecond.
+                if Instant::now() < begins {
+                    sleep_until(begins).await;
+                }
+                waits.store(true, Ordering::Relaxed);
+                let caller = self.router.caller();
+                let answer = caller.call_noting(group, context, request, until, may_have_executed).await;
+                waits.store(matches!(answer, Err(CallFailed::NoAnswer { .. })), Ordering::Relaxed);
+                (*group, answer)
+            });
+            begins += NEXT_GROUP_AFTER.min(share);
+        }
+        let (mut nothing, mut failed, mut outage) = (None, None, None);
+        while let Some((group, answer)) = polls.next().await {
+            match answer {
+                Ok(GroupResponse::Refused(refused))
+                    if matches!(refused.code, Code::TopicNotFound | Code::Forbidden) =>
+                {
+                    // Where nobody could be asked it may be there.
+                    failed = failed.or(Some(Ok(GroupResponse::Refused(refused))));
+                }
+                Ok(GroupResponse::Refused(refused)) if refused.code == Code::TooManyRequests => {
+                    failed = Some(Ok(GroupResponse::Refused(refused)));
+                }
+                Ok(GroupResponse::Receive(received))
+                    if received.messages.is_empty() && Instant::now() + AT_THE_END >= poll_until =>
+                {
+                    nothing = Some(Ok(GroupResponse::Receive(received)));
+                }
+                Err(error) if on_outage == OnOutage::Error && self.may_have_topic(group, request) => {
+                    outage = Some(Err(error));
+                }
+                Err(error) => failed = Some(Err(error)),
+                Ok(answer) => return Ok(answer),
+            }
+        }
+        outage.or(nothing).or(failed).unwrap_or(Err(CallFailed::TopologyUnknown))
+    }
+
+    fn may_have_topic(&self, group: &GroupName, request: &GroupRequest) -> bool {
+        let GroupRequest::Receive(receive) = request else { return true };
+        !matches!(self.router.topology().topic(group, &receive.topic), TopicKnowledge::Absent)
+    }
+}

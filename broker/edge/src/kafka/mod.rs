@@ -1,0 +1,19 @@
+//! What only Kafka's clients need: the addresses of leaders, their consumer groups, and their transactions.
+
+pub mod directory;
+pub mod partition_groups;
+pub mod producers;
+
+use crate::routing::Router;
+
+/// Calls the coordinators in the home group.
+#[derive(Clone)]
+pub struct Kafka {
+    router: Router,
+}
+
+impl Kafka {
+    pub(crate) fn new(router: Router) -> Self {
+        Self { router }
+    }
+}

@@ -1,0 +1,299 @@
+//! Brings catalog entries up to date. Any node does this, in rounds:
+//!
+//! 1. Read the entries from the home group.
+//! 2. Carry out the plan of a topic that is being created. Its creator may have died.
+//! 3. Ask the leader of every broker group for its part of the topics.
+//! 4. Store each entry that has to change, on the condition that it is still the one of step 1.
+//!
+//! The reports of step 3 are newer than the entry, so an entry never goes back to an older state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::message::MessageType;
+use ledgermq_common::topic_config::{TopicConfig, Values};
+use ledgermq_common::{GroupId, GroupName, QueueId, TopicName};
+use ledgermq_proto::admin::catalog_entry::Plan;
+use ledgermq_proto::admin::catalog_operation::{Change, Changes, CreatePart, Kind, Names};
+use ledgermq_proto::admin::group_operation::Operation;
+use ledgermq_proto::admin::group_operation_result::Result as Answered;
+use ledgermq_proto::admin::{
+    CatalogEntry, CatalogOperation, CatalogResult, GroupOperation, GroupOperationResult, TopicPart,
+};
+use tokio::time::Instant;
+
+use super::numbering::{self, Report, Verdict};
+use super::{Lookup, Part, PartitionedTopic, deal};
+use crate::metadata::Metadata;
+use crate::metadata::topics::order_for;
+use crate::request::topology::ClusterView;
+use crate::request::{
+    CallContext, Code, GroupRequest, GroupResponse, Refused, topic_not_found, wrong_response,
+};
+
+/// Another round follows each change of an entry.
+const ROUNDS_MAX: usize = 8;
+/// How long a broker group without a leader delays the lookup of a topic that has an entry.
+const REPORT_WITHIN: Duration = Duration::from_millis(1_300);
+
+/// The response of each broker group, by topic.
+type Reports = BTreeMap<GroupName, Result<BTreeMap<String, TopicPart>, Refused>>;
+
+pub(super) fn read(names: &[&TopicName]) -> Kind {
+    Kind::Read(listed(names))
+}
+
+fn listed(names: &[&TopicName]) -> Names {
+    Names { names: names.iter().map(ToString::to_string).collect() }
+}
+
+/// Whether a retry would be rejected again.
+fn is_final(refused: &Refused) -> bool {
+    matches!(
+        refused.code,
+        Code::BadRequest | Code::Forbidden | Code::PreconditionFailed | Code::TopicNotFound
+    )
+}
+
+impl Metadata {
+    /// Executes a catalog operation on the leader of a broker group.
+    pub async fn catalog_call(
+        &self,
+        group: &GroupName,
+        context: &CallContext,
+        kind: Kind,
+    ) -> Result<CatalogResult, Refused> {
+        let operation = Some(Operation::Catalog(CatalogOperation { kind: Some(kind) }));
+        match self
+            .router
+            .call_or_require_upgrade(group, context, &GroupRequest::Operation(GroupOperation { operation }))
+            .await?
+        {
+            GroupResponse::Operation(GroupOperationResult { result: Some(Answered::Catalog(result)) }) => {
+                Ok(result)
+            }
+            _ => Err(wrong_response(group)),
+        }
+    }
+
+    /// Has every broker group validate its part of a new topic, and returns the queues of each.
+    pub async fn validate_new_topic(
+        &self,
+        context: &CallContext,
+        name: &TopicName,
+        partitions: Option<u32>,
+        settings: &Values,
+        is_automatic: bool,
+    ) -> Result<Plan, Refused> {
+        let cluster = self.router.cluster(context).await?;
+        let groups = cluster.groups.len() as u32;
+        let total = partitions.unwrap_or(self.router.topology().default_queues().saturating_mul(groups));
+        let max = ledgermq_common::limits::TOPIC_QUEUES_MAX.saturating_mul(groups);
+        if !(1..=max).contains(&total) {
+            let why = format!("topic {name} would have {total} partitions; it must have 1 to {max}");
+            return Err(Refused::new(Code::BadRequest, why));
+        }
+        let dealt = deal(name, cluster.groups.keys().map(|group| (group.clone(), 0)).collect(), total);
+        let queues =
+            cluster.groups.values().filter_map(|group| Some((group.id.get(), *dealt.get(&group.name)?)));
+        let plan = Plan { queues: queues.collect(), settings: settings.clone(), is_automatic };
+        self.create_parts(context, &cluster, name, &plan, true).await?;
+        Ok(plan)
+    }
+
+    /// Stores the plan of a new topic, so that no node sees a part of it, and carries it out. Also returns whether
+    /// the topic is the one of this plan.
+    pub(super) async fn plan_topic(
+        &self,
+        context: &CallContext,
+        name: &TopicName,
+        partitions: Option<u32>,
+        settings: Values,
+        is_automatic: bool,
+    ) -> Result<(Arc<PartitionedTopic>, bool), Refused> {
+        let plan = self.validate_new_topic(context, name, partitions, &settings, is_automatic).await?;
+        let salt = numbering::new_salt();
+        let entry =
+            CatalogEntry { name: name.to_string(), salt, plan: Some(plan), ..CatalogEntry::default() };
+        let stored =
+            self.catalog_call(&self.router.home_group(context).await?, context, Kind::Plan(entry)).await?;
+        let own = stored.entries.iter().find(|entry| entry.salt == salt).map(numbering::id_of);
+        let topic = self.current_partitioned_topic(context, name).await?;
+        let is_own = own == Some(topic.id);
+        Ok((topic, is_own))
+    }
+
+    async fn create_parts(
+        &self,
+        context: &CallContext,
+        cluster: &ClusterView,
+        name: &TopicName,
+        plan: &Plan,
+        dry_run: bool,
+    ) -> Result<(), Refused> {
+        let parts =
+            plan.queues.iter().filter_map(|(id, queues)| Some((cluster.group_by_id(GroupId(*id))?, *queues)));
+        let calls = parts.map(|(group, queues)| {
+            let (topic, settings, is_automatic) =
+                (name.to_string(), plan.settings.clone(), plan.is_automatic);
+            let create = CreatePart { topic, queues, settings, is_automatic, dry_run };
+            self.catalog_call(&group.name, context, Kind::CreatePart(create))
+        });
+        try_join_all(Vec::from_iter(calls)).await.map(drop)
+    }
+
+    /// One lookup for each of the distinct `names`.
+    pub(super) async fn resolve(
+        &self,
+        context: &CallContext,
+        names: &[&TopicName],
+    ) -> Result<Vec<Lookup>, Refused> {
+        // Whoever may look a topic up may have it numbered, and a plan was authorized when it was stored.
+        let context = &context.by_this_node();
+        let mut found: BTreeMap<TopicName, Lookup> = BTreeMap::new();
+        for _ in 0..ROUNDS_MAX {
+            let open: Vec<&TopicName> =
+                names.iter().copied().filter(|name| !found.contains_key(*name)).collect();
+            if open.is_empty() {
+                break;
+            }
+            found.extend(self.resolve_once(context, &open).await?);
+        }
+        let changing =
+            |name| Refused::new(Code::HaNotAvailable, format!("topic {name} keeps changing; retry"));
+        Ok(names.iter().map(|name| found.remove(*name).unwrap_or_else(|| Err(changing(name)))).collect())
+    }
+
+    /// Returns the topics that need no further round.
+    async fn resolve_once(
+        &self,
+        context: &CallContext,
+        names: &[&TopicName],
+    ) -> Result<Vec<(TopicName, Lookup)>, Refused> {
+        let (cluster, home) = (self.router.cluster(context).await?, self.router.home_group(context).await?);
+        let entries = self.catalog_call(&home, context, read(names)).await?.entries;
+        let entries: BTreeMap<&str, &CatalogEntry> =
+            entries.iter().map(|entry| (entry.name.as_str(), entry)).collect();
+        let mut failed_plans = BTreeMap::new();
+        for &name in names {
+            if let Some(plan) = entries.get(name.as_str()).and_then(|entry| entry.plan.as_ref())
+                && let Err(refused) = self.create_parts(context, &cluster, name, plan, false).await
+            {
+                failed_plans.insert(name, refused);
+            }
+        }
+        let has_entries = entries.values().any(|entry| entry.plan.is_none());
+        let reports = self.reports(context, &cluster, names, has_entries).await;
+        let failure = || {
+            let refused = reports.values().find_map(|report| report.as_ref().err());
+            refused.cloned().unwrap_or_else(|| wrong_response(&home))
+        };
+
+        let (mut done, mut changes) = (Vec::new(), Vec::new());
+        for &name in names {
+            let entry = entries.get(name.as_str()).copied();
+            if let Some(refused) = failed_plans.remove(name) {
+                // A plan that cannot succeed is given up. The parts that it has made are the topic.
+                let is_given_up = is_final(&refused);
+                done.push((name.clone(), Err(refused)));
+                if !is_given_up {
+                    continue;
+                }
+            }
+            let change = |next| Change {
+                name: name.to_string(),
+                version: entry.map_or(0, |entry| entry.version),
+                entry: next,
+            };
+            match numbering::reconcile(name.as_str(), entry, &in_order(&cluster, &reports, name)) {
+                Verdict::Store(next) => changes.push(change(Some(next))),
+                Verdict::Remove => changes.push(change(None)),
+                Verdict::Keep => {
+                    let topic = entry.map(|entry| topic_of(name, entry, &cluster, &home, &reports));
+                    let topic = topic.ok_or_else(|| topic_not_found(name.as_str()));
+                    done.push((
+                        name.clone(),
+                        topic.and_then(|topic| topic.map(Arc::new).ok_or_else(failure)),
+                    ));
+                }
+                Verdict::Undecided => done.push((name.clone(), Err(failure()))),
+            }
+        }
+        if !changes.is_empty() {
+            self.catalog_call(&home, context, Kind::Change(Changes { changes })).await?;
+        }
+        Ok(done)
+    }
+
+    async fn reports(
+        &self,
+        context: &CallContext,
+        cluster: &ClusterView,
+        names: &[&TopicName],
+        is_brief: bool,
+    ) -> Reports {
+        let deadline =
+            if is_brief { context.deadline.min(Instant::now() + REPORT_WITHIN) } else { context.deadline };
+        let context = &CallContext { deadline, ..context.clone() };
+        let calls = cluster
+            .groups
+            .keys()
+            .map(|group| self.catalog_call(group, context, Kind::DescribeParts(listed(names))));
+        let results = join_all(Vec::from_iter(calls)).await;
+        let by_name =
+            |result: CatalogResult| result.parts.into_iter().map(|part| (part.name.clone(), part)).collect();
+        cluster.groups.keys().cloned().zip(results.into_iter().map(|result| result.map(by_name))).collect()
+    }
+}
+
+fn report<'a>(reports: &'a Reports, group: &GroupName, name: &TopicName) -> Report<'a> {
+    match reports.get(group) {
+        Some(Ok(parts)) => parts.get(name.as_str()).map_or(Report::Lacks, Report::Has),
+        _ => Report::Silent,
+    }
+}
+
+fn in_order<'a>(cluster: &ClusterView, reports: &'a Reports, name: &TopicName) -> Vec<(u32, Report<'a>)> {
+    let groups = order_for(name.as_str(), cluster.groups.keys()).into_iter();
+    groups
+        .filter_map(|group| Some((cluster.groups.get(&group)?.id.get(), report(reports, &group, name))))
+        .collect()
+}
+
+/// `None` if no broker group of the topic has reported its settings.
+fn topic_of(
+    name: &TopicName,
+    entry: &CatalogEntry,
+    cluster: &ClusterView,
+    home: &GroupName,
+    reports: &Reports,
+) -> Option<PartitionedTopic> {
+    let parts = entry.parts.iter().map(|part| {
+        let group = cluster.group_by_id(GroupId(part.group)).map(|group| &group.name);
+        let settings = match group.map(|group| report(reports, group, name)) {
+            Some(Report::Has(found)) => {
+                let message_type = u8::try_from(found.message_type).ok().and_then(MessageType::from_number);
+                Some((message_type.unwrap_or(MessageType::Normal), TopicConfig::from(found.settings.clone())))
+            }
+            _ => None,
+        };
+        let queues = if group.is_some() { part.queues } else { 0 };
+        let (group, created) = (group.unwrap_or(home).clone(), UnixMillis(part.created_ms));
+        Part { group, topic_id: part.topic_id, created, queues, settings }
+    });
+    let parts: Vec<Part> = parts.collect();
+    let mut next: BTreeMap<u32, (u32, u32)> =
+        entry.parts.iter().zip(0..).map(|(part, at)| (part.group, (at, 0))).collect();
+    let partitions = entry.partitions.iter().filter_map(|group| {
+        let (part, queue) = next.get_mut(group)?;
+        *queue += 1;
+        Some((*part, QueueId(*queue - 1)))
+    });
+    let partitions = partitions.collect();
+    let (message_type, config) = parts.iter().find_map(|part| part.settings.clone())?;
+    let (id, number) = (numbering::id_of(entry), entry.number);
+    Some(PartitionedTopic { name: name.clone(), id, number, message_type, config, parts, partitions })
+}

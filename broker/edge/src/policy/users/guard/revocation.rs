@@ -1,0 +1,57 @@
+//! A principal ends with the credential that proved it, which matters where a client authenticates only once.
+//!
+//! A principal names the copy of the users that admitted it. For each user, a node remembers the last of its own
+//! copies in which that user was missing, was disabled, or had another secret. That is exact for this node's clients,
+//! and never rejects a valid principal of a node that has seen other copies.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ledgermq_access::Users;
+
+use super::{Guard, Known};
+use crate::request::{Asker, CallContext};
+
+/// The lowest valid [`Asker::users_at`] of the enabled users whose credentials have changed since this node started.
+pub(super) type ValidFrom = HashMap<Arc<str>, u64>;
+
+impl Known {
+    pub(super) fn valid_from_after(&self, changed: u64, users: &Users) -> ValidFrom {
+        let limits = users.enabled().filter_map(|user| {
+            let is_same = self.users.is_enabled(user) && self.users.has_same_secret(user, users);
+            let from = if is_same { *self.valid_from.get(user)? } else { self.changed + 1 };
+            // After a restore the log index goes back.
+            Some((Arc::clone(user), from.min(changed)))
+        });
+        limits.collect()
+    }
+
+    pub(super) fn is_outdated(&self, asker: &Asker) -> bool {
+        self.valid_from.get(&asker.user).is_some_and(|from| asker.users_at < *from)
+    }
+}
+
+impl Guard {
+    /// Whether a connection must end, because its user was disabled or deleted, or has another password.
+    pub fn has_revoked(&self, context: &CallContext) -> bool {
+        let Some(asker) = context.asker.as_ref().filter(|_| !self.lets_everybody_in()) else { return false };
+        self.known
+            .borrow()
+            .as_ref()
+            .is_some_and(|known| !known.users.is_enabled(&asker.user) || known.is_outdated(asker))
+    }
+
+    /// Returns when [`Self::has_revoked`] holds.
+    pub async fn revoked(&self, context: &CallContext) {
+        let mut known = self.known.subscribe();
+        while !self.has_revoked(context) && known.changed().await.is_ok() {}
+    }
+
+    /// Never returns.
+    pub(crate) async fn at_each_change(&self, act: impl Fn()) {
+        let mut known = self.known.subscribe();
+        while known.changed().await.is_ok() {
+            act();
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Authorization of devices, by the rules for subjects and for the topics that store them.
+//!
+//! The intent names the topic: [`Intent::Produce`] to publish, and [`Intent::Subscribe`] to subscribe or to receive.
+
+use ledgermq_access::{Need, SubjectNeed};
+use ledgermq_common::names::excerpt;
+
+use super::{Guard, NOBODY, unauthorized};
+use crate::policy::users::Intent;
+use crate::request::{Asker, CallContext, Refused};
+
+impl Guard {
+    /// Like [`Self::authorize`], for a subject or a filter.
+    pub fn authorize_subject(
+        &self,
+        context: &CallContext,
+        intent: Intent<'_>,
+        subject: &str,
+    ) -> Result<(), Refused> {
+        if !self.is_on() || self.rules_allow(context, intent, subject) {
+            return Ok(());
+        }
+        let Some(asker) = &context.asker else {
+            return if self.lets_everybody_in() { Ok(()) } else { Err(unauthorized(NOBODY)) };
+        };
+        let needs: Vec<String> = intent.needs().map(|need| need.to_string()).collect();
+        let (user, subject, needs) = (excerpt(&asker.user), excerpt(subject), needs.join(" and "));
+        let why = format!(
+            "user {user} has no permission for \"{subject}\": it needs a rule for that name, or {needs}"
+        );
+        self.refuse(why, context.peer.map(|peer| peer.ip()))
+    }
+
+    /// Whether [`Self::authorize_subject`] would succeed. It counts no rejection.
+    pub fn allows_subject(&self, context: &CallContext, intent: Intent<'_>, subject: &str) -> bool {
+        self.lets_everybody_in() || self.rules_allow(context, intent, subject)
+    }
+
+    /// A share is a consumer group of these topics. A member that may not receive one of its messages would take
+    /// that message away from the others, so it must be allowed all of them.
+    pub fn authorize_share<'r>(
+        &self,
+        context: &CallContext,
+        topics: impl Iterator<Item = &'r str>,
+        consumer_group: &str,
+        filter: &str,
+    ) -> Result<(), Refused> {
+        let from = context.peer.map(|peer| peer.ip());
+        for topic in topics {
+            self.authorize(context, [Intent::Consume { topic, group: consumer_group }])?;
+            let known = self.known.borrow().clone();
+            let Some((known, asker)) = known.zip(context.asker.as_ref()) else { continue };
+            let mut needs = Intent::Subscribe(topic).needs();
+            if needs.any(|need| {
+                known.users.denies_part_of(&asker.user, &for_subject(context, need, filter), from)
+            }) {
+                let (user, filter) = (excerpt(&asker.user), excerpt(filter));
+                return self.refuse(
+                    format!("user {user} is denied a part of \"{filter}\", so it cannot share it"),
+                    from,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The principal for clients without credentials. The caller has to authorize it, which fails for a user that does
+    /// not exist.
+    pub(crate) fn assume(&self, user: &str) -> Asker {
+        Asker { user: user.into(), users_at: self.changed().unwrap_or(0) }
+    }
+
+    fn rules_allow(&self, context: &CallContext, intent: Intent<'_>, subject: &str) -> bool {
+        let known = self.known.borrow();
+        let (Some(known), Some(asker)) = (known.as_ref(), &context.asker) else { return false };
+        let from = context.peer.map(|peer| peer.ip());
+        let mut needs = intent.needs();
+        needs.all(|need| {
+            known.users.judge_subject(&asker.user, &for_subject(context, need, subject), from).allows()
+        })
+    }
+}
+
+fn for_subject<'r>(context: &'r CallContext, need: Need<'r>, subject: &'r str) -> SubjectNeed<'r> {
+    SubjectNeed {
+        subject,
+        topic: need.name.unwrap_or_default(),
+        client_id: &context.client_id,
+        actions: need.actions,
+    }
+}

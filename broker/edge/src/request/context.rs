@@ -1,0 +1,136 @@
+//! Who calls and how long they wait.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledgermq_common::limits::DEADLINE_MARGIN_MS;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// A client id is `host@pid@index@random`; the limit keeps what is remembered per client small.
+pub const CLIENT_ID_BYTES_MAX: usize = 512;
+/// Deadlines further away count as this far: the longest call is a long poll.
+pub const DEADLINE_MS_MAX: u64 = 120_000;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CallContext {
+    pub client_id: String,
+    /// The label of the front that took the request; empty in internal and forwarded requests.
+    pub protocol: &'static str,
+    pub language: ClientLanguage,
+    pub version: String,
+    pub namespace: String,
+    /// When the client stops waiting.
+    pub deadline: Instant,
+    /// The request named its deadline.
+    pub deadline_given: bool,
+    pub peer: Option<SocketAddr>,
+    /// The client's connection, where it ends at this node.
+    pub connection: Option<Connection>,
+    /// A node's own request.
+    pub internal: bool,
+    /// `None`: nobody, or nobody was asked.
+    pub asker: Option<Asker>,
+}
+
+/// Whose request it is, as the node that took it found out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Asker {
+    pub user: Arc<str>,
+    /// Log index of the change of users by which it was let in.
+    pub users_at: u64,
+}
+
+/// Says when a client's connection has ended. Who called does not depend on it.
+#[derive(Debug, Clone)]
+pub struct Connection(pub CancellationToken);
+
+impl Connection {
+    pub(crate) fn ends(&self) -> impl Future<Output = ()> + Send + 'static {
+        self.0.clone().cancelled_owned()
+    }
+}
+
+impl PartialEq for Connection {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Connection {}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ClientLanguage {
+    Java,
+    Go,
+    Python,
+    /// Node.js; it calls itself HTTP.
+    Node,
+    DotNet,
+    Cpp,
+    Rust,
+    Other,
+}
+
+impl ClientLanguage {
+    pub fn parse(header: &str) -> Self {
+        match header {
+            "JAVA" => Self::Java,
+            "GO" => Self::Go,
+            "PYTHON" => Self::Python,
+            "HTTP" | "NODE_JS" => Self::Node,
+            "DOTNET" => Self::DotNet,
+            "CPP" => Self::Cpp,
+            "RUST" => Self::Rust,
+            _ => Self::Other,
+        }
+    }
+
+    pub fn as_header(self) -> &'static str {
+        match self {
+            Self::Java => "JAVA",
+            Self::Go => "GO",
+            Self::Python => "PYTHON",
+            Self::Node => "HTTP",
+            Self::DotNet => "DOTNET",
+            Self::Cpp => "CPP",
+            Self::Rust => "RUST",
+            Self::Other => "OTHER",
+        }
+    }
+}
+
+impl CallContext {
+    /// The context of a node's own request.
+    pub fn internal(timeout: Duration) -> Self {
+        Self {
+            client_id: String::new(),
+            protocol: "",
+            language: ClientLanguage::Other,
+            version: String::new(),
+            namespace: String::new(),
+            deadline: Instant::now() + timeout,
+            deadline_given: true,
+            peer: None,
+            connection: None,
+            internal: true,
+            asker: None,
+        }
+    }
+
+    /// For what a node does itself to carry out a request that was let in.
+    pub fn by_this_node(&self) -> Self {
+        Self { internal: true, ..self.clone() }
+    }
+
+    pub fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+/// The latest moment for an answer that must still reach the client.
+pub fn answer_by(context: &CallContext) -> Instant {
+    let margin = Duration::from_millis(DEADLINE_MARGIN_MS);
+    context.deadline.checked_sub(margin).unwrap_or(context.deadline)
+}

@@ -1,0 +1,110 @@
+//! Between the messages of partition groups and the types of the state. Reading checks every length that a command
+//! bounds.
+
+use ledgermq_edge::kafka::partition_groups::{MEMBER_TEXT_BYTES_MAX, OFFSET_METADATA_BYTES_MAX};
+use ledgermq_edge::request::{Code, Refused};
+use ledgermq_proto::admin as wire;
+use ledgermq_proto::admin::partition_group_operation as operation;
+use ledgermq_state::{
+    CatalogId, FetchedOffset, GroupHeader, GroupMember, GroupPhase, GroupRefusal, MemberRef, Opaque,
+    PartitionOffset, RequestId, TopicOffsets,
+};
+
+pub(super) fn within(field: &str, amount: usize, max: usize) -> Result<(), Refused> {
+    if amount <= max {
+        return Ok(());
+    }
+    Err(Refused::new(Code::BadRequest, format!("the length of {field} is {amount}; the limit is {max}")))
+}
+
+pub(super) fn read_text(field: &str, text: &str) -> Result<String, Refused> {
+    within(field, text.len(), MEMBER_TEXT_BYTES_MAX).map(|()| text.to_owned())
+}
+
+pub(super) fn read_member(member: &operation::Member) -> Result<MemberRef, Refused> {
+    Ok(MemberRef {
+        id: read_text("the member id", &member.member_id)?,
+        instance_id: member.instance_id.as_deref().map(|id| read_text("the instance id", id)).transpose()?,
+        generation: u32::try_from(member.generation).ok(),
+    })
+}
+
+pub(super) fn read_named(field: &str, named: &[operation::Named]) -> Result<Vec<(String, Opaque)>, Refused> {
+    named.iter().map(|of| Ok((read_text(field, &of.name)?, Opaque(of.value.clone())))).collect()
+}
+
+pub(super) fn read_request_id(id: Option<operation::RequestId>) -> RequestId {
+    id.map(|id| RequestId { source: id.source, sequence: id.sequence }).unwrap_or_default()
+}
+
+pub fn read_offsets(offsets: &[wire::PartitionOffset]) -> Result<Vec<PartitionOffset>, Refused> {
+    let read = |wire::PartitionOffset { topic, partition, offset, metadata }| {
+        within("the metadata of an offset", metadata.len(), OFFSET_METADATA_BYTES_MAX)?;
+        Ok(PartitionOffset { topic: CatalogId(topic), partition, offset, metadata })
+    };
+    offsets.iter().cloned().map(read).collect()
+}
+
+pub fn write_refusal(refusal: GroupRefusal) -> wire::GroupRefusal {
+    match refusal {
+        GroupRefusal::UnknownGroup => wire::GroupRefusal::UnknownGroup,
+        GroupRefusal::UnknownMember => wire::GroupRefusal::UnknownMember,
+        GroupRefusal::IllegalGeneration => wire::GroupRefusal::IllegalGeneration,
+        GroupRefusal::Fenced => wire::GroupRefusal::Fenced,
+        GroupRefusal::Rebalancing => wire::GroupRefusal::Rebalancing,
+        GroupRefusal::InconsistentProtocol => wire::GroupRefusal::InconsistentProtocol,
+        GroupRefusal::NotEmpty => wire::GroupRefusal::NotEmpty,
+        GroupRefusal::UnknownPartition => wire::GroupRefusal::UnknownPartition,
+        GroupRefusal::Full => wire::GroupRefusal::Full,
+        GroupRefusal::OffsetsFull => wire::GroupRefusal::OffsetsFull,
+    }
+}
+
+pub(super) fn write_group(header: &GroupHeader, members: usize) -> wire::PartitionGroup {
+    let state = match header.phase {
+        GroupPhase::Empty => wire::PartitionGroupState::Empty,
+        GroupPhase::Joining => wire::PartitionGroupState::PreparingRebalance,
+        GroupPhase::Syncing => wire::PartitionGroupState::CompletingRebalance,
+        GroupPhase::Stable => wire::PartitionGroupState::Stable,
+    };
+    wire::PartitionGroup {
+        name: header.name.clone(),
+        state: state.into(),
+        protocol_type: header.protocol_type.clone(),
+        protocol: header.protocol.clone(),
+        generation: header.generation,
+        member_count: members as u32,
+        version: header.version.get(),
+        ..Default::default()
+    }
+}
+
+/// While the group rebalances, a member may not support the assignor of the last generation. Its first subscription
+/// then says which topics it reads.
+pub(super) fn write_member(member: &GroupMember, header: &GroupHeader) -> wire::PartitionGroupMember {
+    let profile = &member.profile;
+    let subscription =
+        profile.subscription(&header.protocol).or(profile.protocols.first().map(|(_, first)| first));
+    wire::PartitionGroupMember {
+        member_id: profile.id.clone(),
+        instance_id: profile.instance_id.clone(),
+        client_id: profile.client_id.clone(),
+        host: profile.host.clone(),
+        subscription: subscription.cloned().unwrap_or_default().0,
+        assignment: member.assignment.0.clone(),
+        assigned: Vec::new(),
+    }
+}
+
+pub(super) fn write_offsets(offsets: Vec<TopicOffsets>) -> Vec<wire::TopicOffsets> {
+    let partition = |FetchedOffset { partition, offset, metadata, is_pending }| {
+        wire::topic_offsets::Partition { partition, offset, metadata, is_pending }
+    };
+    let topics = offsets.into_iter().map(|of| wire::TopicOffsets {
+        topic: of.topic.entry.name.clone(),
+        partitions: of.partitions.into_iter().map(partition).collect(),
+    });
+    let mut topics: Vec<_> = topics.collect();
+    topics.sort_by(|a, b| a.topic.cmp(&b.topic));
+    topics
+}

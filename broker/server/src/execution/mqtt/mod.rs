@@ -1,0 +1,161 @@
+//! Device sessions on the leader ([`ledgermq_edge::mqtt`], ADR 0076).
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `sessions` | connect, subscribe, progress, disconnect |
+//! | `publish` | messages and wills, as records |
+//! | `nodes` | which nodes are alive, takeover notices, audits |
+//! | `streams`, `signatures` | reading streams and retained messages without an entry |
+//! | `bindings` | bindings and the consumer groups of shares |
+//! | `backlogs` | retention for sessions, and closed streams |
+//! | `admin` | what administrators list and delete |
+//! | `upkeep` | nobody's: lost nodes, wills, expiry, unused shares, grown topics |
+
+mod admin;
+mod backlogs;
+mod bindings;
+mod nodes;
+mod publish;
+mod sessions;
+mod signatures;
+mod streams;
+mod upkeep;
+
+use std::sync::Arc;
+
+use ledgermq_common::features;
+use ledgermq_edge::mqtt::below_level;
+use ledgermq_edge::policy::users::Guard;
+use ledgermq_edge::request::{CallContext, Code, GroupResponse, Refused};
+use ledgermq_proto::forward::device_reply::Kind as Reply;
+use ledgermq_proto::forward::device_request::Kind as Request;
+use ledgermq_proto::forward::{DeviceReply, DeviceRequest};
+use ledgermq_state::{Answer, Command, DeviceAnswer, DeviceSession};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, RwLock};
+
+pub use self::backlogs::follow_history;
+use self::nodes::Nodes;
+use self::signatures::Signatures;
+pub use self::upkeep::keep_device_sessions;
+use super::hosted_group::{Ended, HostedGroup, unexpected};
+use super::offsets::barrier;
+
+/// Beyond this, the leases of a lost connection are left to expire.
+const ORPHANS_MAX: usize = 100_000;
+
+/// What a leader keeps in memory.
+#[derive(Default)]
+pub(super) struct Devices {
+    nodes: Nodes,
+    signatures: Signatures,
+    /// Shared from choosing the topic of a message until it is stored, and exclusive for a bind or an unbind. A
+    /// message would otherwise be stored behind the end of a closed stream, where no subscriber reads it.
+    placing: RwLock<()>,
+    /// Connections that ended without their node, and may hold leases of shares.
+    orphans: Mutex<Vec<Arc<DeviceSession>>>,
+    /// Wakes the upkeep.
+    has_work: Arc<Notify>,
+}
+
+impl Devices {
+    fn add_orphans(&self, sessions: impl IntoIterator<Item = Arc<DeviceSession>>) {
+        let mut orphans = self.orphans.lock();
+        let room = ORPHANS_MAX.saturating_sub(orphans.len());
+        let members =
+            sessions.into_iter().filter(|it| it.state.subscriptions.iter().any(|it| it.is_shared()));
+        orphans.extend(members.take(room));
+    }
+}
+
+pub async fn execute(
+    hosted: &Arc<HostedGroup>,
+    guard: &Guard,
+    context: &CallContext,
+    request: &DeviceRequest,
+) -> Result<GroupResponse, Ended> {
+    let unknown = || {
+        Refused::new(Code::NotImplemented, "the request about devices is of a kind this node does not know")
+    };
+    let request = request.kind.as_ref().ok_or_else(unknown)?;
+    // A broker group below the level has nothing to do with devices until one of its topics is bound.
+    if hosted.state.feature_level() < features::DEVICE_SESSIONS
+        && !matches!(request, Request::DescribeQueues(_))
+    {
+        return Err(below_level(&hosted.name).into());
+    }
+    // Connect is boxed, so that a publish does not allocate its room.
+    let reply = match request {
+        Request::Publish(publish) => return publish::publish(hosted, guard, context, publish).await,
+        Request::Connect(connect) => Box::pin(sessions::connect(hosted, guard, context, connect)).await,
+        Request::Subscribe(subscribe) => sessions::subscribe(hosted, guard, context, subscribe).await,
+        Request::Unsubscribe(unsubscribe) => sessions::unsubscribe(hosted, unsubscribe).await,
+        Request::Report(report) => sessions::report(hosted, report).await,
+        Request::Disconnect(disconnect) => sessions::disconnect(hosted, disconnect).await,
+        Request::Watch(watch) => nodes::watch(hosted, watch).await,
+        Request::Read(read) => streams::read(hosted, read).await,
+        Request::ReadRetained(read) => streams::retained(hosted, read).await,
+        Request::ReadBindings(_) => {
+            barrier(hosted).await.map(|()| bindings::all(hosted)).map_err(Ended::from)
+        }
+        Request::Bind(bind) => bindings::bind(hosted, bind).await,
+        Request::Unbind(topic) => bindings::unbind(hosted, topic).await,
+        Request::DescribeQueues(describe) => bindings::describe(hosted, &describe.topics).await,
+        Request::OpenShare(share) => bindings::open_share(hosted, share).await,
+        Request::CloseShare(share) => bindings::close_share(hosted, share).await,
+        Request::KeepForSessions(keep) => backlogs::keep(hosted, keep).await,
+        Request::SharesFinished(shares) => backlogs::shares_finished(hosted, shares).await,
+        Request::ListSessions(list) => admin::list_sessions(hosted, list).await,
+        Request::ShowSession(client_id) => admin::show_session(hosted, client_id).await,
+        Request::DeleteSession(client_id) => admin::delete_session(hosted, client_id).await,
+        Request::ListRetained(list) => admin::list_retained(hosted, list).await,
+        Request::DeleteRetained(subject) => admin::delete_retained(hosted, subject).await,
+    };
+    reply.map(response)
+}
+
+/// The label of the request in the metrics.
+pub fn name_of(request: &DeviceRequest) -> &'static str {
+    match request.kind {
+        Some(Request::Connect(_)) => "device_connect",
+        Some(Request::Publish(_)) => "device_publish",
+        Some(Request::Subscribe(_) | Request::Unsubscribe(_) | Request::OpenShare(_)) => "device_subscribe",
+        Some(Request::Report(_)) => "device_progress",
+        Some(Request::Disconnect(_)) => "device_disconnect",
+        Some(Request::Read(_) | Request::ReadRetained(_)) => "device_read",
+        Some(Request::Watch(_)) => "device_watch",
+        _ => "device_operation",
+    }
+}
+
+/// Whether commands may have the fields that [`features::DEVICE_BACKLOGS`] added.
+fn keeps_backlogs(hosted: &HostedGroup) -> bool {
+    hosted.state.feature_level() >= features::DEVICE_BACKLOGS
+}
+
+fn response(reply: Reply) -> GroupResponse {
+    GroupResponse::Device(DeviceReply { kind: Some(reply) })
+}
+
+async fn propose(hosted: &HostedGroup, command: Command) -> Result<DeviceAnswer, Ended> {
+    propose_encoded(hosted, command.encode(hosted.now())).await
+}
+
+async fn propose_encoded(hosted: &HostedGroup, command: bytes::Bytes) -> Result<DeviceAnswer, Ended> {
+    device_answer(hosted.propose(command).await?)
+}
+
+fn device_answer(answer: Answer) -> Result<DeviceAnswer, Ended> {
+    match answer {
+        Answer::Device(answer) => Ok(answer),
+        other => Err(unexpected("a command about devices", &other)),
+    }
+}
+
+fn wrong_answer(answer: DeviceAnswer) -> Ended {
+    unexpected("a command about devices", &Answer::Device(answer))
+}
+
+fn bad_request(why: impl ToString) -> Refused {
+    Refused::new(Code::BadRequest, why.to_string())
+}

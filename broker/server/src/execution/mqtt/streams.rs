@@ -1,0 +1,219 @@
+//! Reading streams and retained messages for devices. What is read is committed, so it needs no entry.
+//!
+//! A stream is read through the ConsumeQueue index like any queue. So it has the messages of every protocol, a
+//! transaction from its commit, and a delayed message from its time. A read never moves past a message that cannot be
+//! read: it returns the messages before it, and the next read fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::devices::{DeviceMessage, FILTERS_PER_REQUEST_MAX, subject_of};
+use ledgermq_common::limits::LONG_POLLING_MS_MAX;
+use ledgermq_common::{QueueId, QueueOffset, subjects};
+use ledgermq_edge::mqtt::{decompressed, device_message, wire};
+use ledgermq_edge::request::{Code, Refused};
+use ledgermq_proto::forward::device_reply::{Entry, Page};
+use ledgermq_proto::forward::device_request::{Read, ReadRetained};
+use ledgermq_state::{IndexEntry, TopicId, TopicView};
+use tokio::time::Instant;
+
+use super::signatures::{BLOCK_OFFSETS, Block, Pattern, signature};
+use super::{Ended, HostedGroup, Reply, bad_request, barrier};
+use crate::execution::long_poll::LongPoll;
+use crate::execution::records::read_record;
+use crate::execution::topic_config::check_receive;
+
+/// A page ends with the message that reaches this size.
+const PAGE_BYTES: usize = 1024 * 1024;
+const PAGE_MESSAGES_MAX: u32 = 1024;
+const RETAINED_PER_PAGE_MAX: usize = 256;
+/// What one filtered read examines: blocks of signatures, and bytes of records to make missing ones.
+const SCAN_BLOCKS_MAX: usize = 1024;
+const SCAN_BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// A page that is being filled.
+struct Reader<'a> {
+    hosted: &'a HostedGroup,
+    topic: &'a TopicView,
+    request: &'a Read,
+    now: UnixMillis,
+    page: Page,
+    bytes: usize,
+}
+
+pub async fn read(hosted: &Arc<HostedGroup>, request: &Read) -> Result<Reply, Ended> {
+    if request.filters.len() > FILTERS_PER_REQUEST_MAX {
+        return Err(bad_request(format!("a read has at most {FILTERS_PER_REQUEST_MAX} filters")).into());
+    }
+    if !request.filters.is_empty() {
+        let (shared, request) = (Arc::clone(hosted), request.clone());
+        return Ok(Reply::Page(hosted.beside.run(move || page_of(&shared, &request)).await??));
+    }
+    let ends = Instant::now() + Duration::from_millis(request.poll_ms.min(LONG_POLLING_MS_MAX));
+    let (topic, queue) = (TopicId(request.topic_id), QueueId(request.queue));
+    let mut poll = LongPoll::new(hosted, ends, hosted.waiters.watch_queues([(topic, queue)].into_iter())?);
+    let mut page = Page::default();
+    while poll.next().await? {
+        page = page_of(hosted, request)?;
+        if page.next > request.from {
+            break;
+        }
+    }
+    Ok(Reply::Page(page))
+}
+
+fn page_of(hosted: &HostedGroup, request: &Read) -> Result<Page, Refused> {
+    let id = TopicId(request.topic_id);
+    let range = hosted.state.queue_ranges(id).and_then(|ranges| ranges.get(request.queue as usize).cloned());
+    let Some((topic, range)) = hosted.state.topic_by_id(id).zip(range) else {
+        return Err(Refused::new(Code::TopicNotFound, "the topic of the stream was deleted"));
+    };
+    check_receive(&topic.name, &topic.config, topic.revoked_perm)?;
+    let from = request.from.max(range.start);
+    let page = Page { next: from, first: range.start, end: range.end, ..Page::default() };
+    let mut reader = Reader { hosted, topic: &topic, request, now: hosted.now(), page, bytes: 0 };
+    let read = if request.filters.is_empty() { reader.read_all() } else { reader.read_matching() };
+    let mut page = reader.page;
+    if page.next == from {
+        read?;
+        // An open transaction may hold back the rest.
+        page.end = page.end.min(from);
+    }
+    Ok(page)
+}
+
+impl Reader<'_> {
+    fn read_all(&mut self) -> Result<(), Refused> {
+        let (messages, next) = self.entries(self.page.next, self.page.end, self.messages_max());
+        for (offset, entry) in messages {
+            self.page.next = offset.get();
+            if self.is_full() {
+                return Ok(());
+            }
+            self.add(offset, entry)?;
+        }
+        self.page.next = next;
+        Ok(())
+    }
+
+    /// Reads only the records whose signatures may match.
+    fn read_matching(&mut self) -> Result<(), Refused> {
+        let patterns: Vec<Pattern> = self.request.filters.iter().map(|filter| Pattern::of(filter)).collect();
+        let (start, mut scanned) = (self.page.next, 0);
+        for _ in 0..SCAN_BLOCKS_MAX {
+            let from = self.page.next;
+            if from >= self.page.end || (scanned >= SCAN_BYTES_MAX && from > start) {
+                break;
+            }
+            let block = Block::of(self.topic.id, self.request.queue, from);
+            let (candidates, known_to) = self.hosted.devices.signatures.candidates(block, from, &patterns);
+            if known_to <= from {
+                if self.sign(block, known_to, &mut scanned) {
+                    continue;
+                }
+                break;
+            }
+            for candidate in candidates {
+                self.page.next = candidate;
+                if self.is_full() {
+                    return Ok(());
+                }
+                for (offset, entry) in self.entries(candidate, candidate + 1, 1).0 {
+                    scanned += u64::from(entry.record_bytes);
+                    self.add(offset, entry)?;
+                }
+            }
+            self.page.next = known_to;
+        }
+        Ok(())
+    }
+
+    /// Adds the signatures of a block from an offset on. Returns whether there were any.
+    fn sign(&self, block: Block, from: u64, scanned: &mut u64) -> bool {
+        let to = self.page.end.min(block.start() + BLOCK_OFFSETS);
+        let (messages, mut next) = self.entries(from.max(self.page.first), to, BLOCK_OFFSETS as u32);
+        let mut signatures = Vec::with_capacity(messages.len());
+        for (offset, entry) in messages {
+            // The page has to advance, so the limit counts only beyond its start.
+            if *scanned >= SCAN_BYTES_MAX && offset.get() > self.page.next {
+                next = offset.get();
+                break;
+            }
+            *scanned += u64::from(entry.record_bytes);
+            // Without a subject it matches every pattern, so the reader that gets to it reports why it has none.
+            let stored = read_record(self.hosted, entry).ok().flatten();
+            let subject = stored.and_then(|stored| subject_of(&self.topic.name, &stored.properties));
+            signatures.push((offset.get(), subject.as_deref().map(signature)));
+        }
+        self.hosted.devices.signatures.extend(block, from..next.min(to), &signatures);
+        next.min(to) > from
+    }
+
+    fn entries(&self, from: u64, to: u64, max: u32) -> (Vec<(QueueOffset, IndexEntry)>, u64) {
+        let (topic, queue) = (self.topic.id, QueueId(self.request.queue));
+        let read = self.hosted.state.read_queue(topic, queue, QueueOffset(from), QueueOffset(to), max);
+        (read.messages, read.next.get())
+    }
+
+    fn add(&mut self, offset: QueueOffset, entry: IndexEntry) -> Result<(), Refused> {
+        let Some(stored) = read_record(self.hosted, entry)? else { return Ok(()) };
+        let Some(message) =
+            device_message(&self.topic.name, &stored.properties, stored.body_encoding, &stored.body)
+        else {
+            self.page.undeliverable += 1;
+            self.bytes += stored.body.len();
+            return Ok(());
+        };
+        let filters = &self.request.filters;
+        if filters.is_empty() || filters.iter().any(|filter| subjects::matches(filter, &message.subject)) {
+            self.bytes += message.bytes();
+            self.page.entries.push(entry_of(offset.get(), entry.stored_at, self.now, message));
+        }
+        Ok(())
+    }
+
+    fn messages_max(&self) -> u32 {
+        self.request.messages_max.clamp(1, PAGE_MESSAGES_MAX)
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= PAGE_BYTES || self.page.entries.len() >= self.messages_max() as usize
+    }
+}
+
+pub async fn retained(hosted: &HostedGroup, request: &ReadRetained) -> Result<Reply, Ended> {
+    subjects::check_filter(&request.filter).map_err(bad_request)?;
+    if hosted.state.last_command().is_none_or(|entry| entry.index.get() < request.as_of) {
+        barrier(hosted).await?;
+    }
+    let (values, next_subject) =
+        hosted.state.retained(&request.filter, &request.after, RETAINED_PER_PAGE_MAX);
+    let (mut page, mut bytes, now) = (Page { next_subject, ..Page::default() }, 0, hosted.now());
+    for value in values {
+        // A newer value reaches the subscriber through its stream.
+        if value.log_index > request.as_of || value.expires_at().is_some_and(|at| at <= now) {
+            continue;
+        }
+        let mut message = value.message.clone();
+        if value.is_gzip {
+            let Some(payload) = decompressed(&message.payload) else {
+                page.undeliverable += 1;
+                continue;
+            };
+            message.payload = payload;
+        }
+        bytes += message.bytes();
+        page.entries.push(entry_of(0, value.stored_at, now, message));
+        if bytes >= PAGE_BYTES {
+            page.next_subject = Some(value.message.subject.clone());
+            break;
+        }
+    }
+    Ok(Reply::Page(page))
+}
+
+fn entry_of(offset: u64, stored_at: UnixMillis, now: UnixMillis, message: DeviceMessage) -> Entry {
+    let (stored_ms, age_ms) = (stored_at.get(), now.saturating_ms_since(stored_at));
+    Entry { offset, stored_ms, age_ms, message: Some(wire::write_message(message)) }
+}

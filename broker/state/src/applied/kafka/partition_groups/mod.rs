@@ -1,0 +1,391 @@
+//! Partition groups: consumer groups whose members divide the partitions of the catalog among themselves. The home
+//! group stores them with their offsets (ADR 0074). Every step of a rebalance is a log entry, so a new leader
+//! continues it; only the timers are in the leader's memory.
+//!
+//! | Record | Key | Value |
+//! |---|---|---|
+//! | `PartitionGroup` | `G` 3, group key u64 | [`GroupHeader`] |
+//! | `PartitionGroupMember` | `G` 4, group key u64, member key u64 | [`GroupMember`] |
+//! | `PartitionOffset` | `G` 5, group key u64, catalog id u32, partition u32 | [`StoredOffset`] |
+//!
+//! A new group gets the key after the greatest one in use. A member's key is the index of the entry by which it first
+//! joined, so members are ordered by age.
+
+mod membership;
+mod offsets;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use ledgermq_common::LogIndex;
+use ledgermq_common::clock::UnixMillis;
+
+use crate::applied::Applied;
+use crate::command::wire::{FieldReader, MalformedField};
+use crate::command::{ExpirePartitionGroups, MemberProfile, MemberRef, Opaque, RequestId};
+use crate::encoded::{Encoded, encoded_fields};
+use crate::names::CatalogId;
+use crate::records::{Record, RecordKey, kinds};
+
+const PARTITION_GROUPS_MAX: usize = 100_000;
+pub const PARTITION_GROUP_MEMBERS_MAX: usize = 4_096;
+/// The subscriptions of one group, and separately its assignments. Both travel in one message.
+pub const GROUP_METADATA_BYTES_MAX: usize = 4 << 20;
+/// The members of all groups.
+const MEMBERS_BYTES_MAX: usize = 256 << 20;
+/// The offsets of one group, which travel in one message.
+const GROUP_OFFSETS_BYTES_MAX: usize = 12 << 20;
+/// The offsets of all groups.
+const OFFSETS_BYTES_MAX: usize = 256 << 20;
+/// What a member, an assignor or an offset counts for besides its texts.
+const ENTRY_BYTES: usize = 96;
+
+pub(crate) type GroupKey = u64;
+type MemberKey = u64;
+
+/// The result of a command. A command with several members or offsets has an outcome for each.
+pub type GroupOutcome = Result<Vec<Result<(), GroupRefusal>>, GroupRefusal>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum GroupRefusal {
+    #[error("the group does not exist")]
+    UnknownGroup,
+    #[error("the group has no such member")]
+    UnknownMember,
+    #[error("the group has another generation")]
+    IllegalGeneration,
+    #[error("another member has taken over the instance id")]
+    Fenced,
+    #[error("the group is rebalancing")]
+    Rebalancing,
+    #[error("the members have no assignor in common")]
+    InconsistentProtocol,
+    #[error("the group has members")]
+    NotEmpty,
+    #[error("the partition does not exist")]
+    UnknownPartition,
+    #[error("a limit on groups or members is reached")]
+    Full,
+    #[error("a limit on committed offsets is reached")]
+    OffsetsFull,
+}
+
+/// The numbers are stored.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum GroupPhase {
+    #[default]
+    Empty = 0,
+    /// The members are rejoining.
+    Joining = 1,
+    /// The group's leader is computing the assignment.
+    Syncing = 2,
+    Stable = 3,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupHeader {
+    pub name: String,
+    /// Empty until the first member joins.
+    pub protocol_type: String,
+    /// The assignor of the generation.
+    pub protocol: String,
+    pub generation: u32,
+    /// The key of the member that computes the assignment.
+    leader: MemberKey,
+    pub phase: GroupPhase,
+    pub phase_began: LogIndex,
+    /// The last entry by which a member joined or left.
+    pub version: LogIndex,
+    /// When the last member left, or the last commit after that.
+    pub used_at: UnixMillis,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupMember {
+    pub profile: MemberProfile,
+    /// It has joined the rebalance and waits for the next generation.
+    pub is_joining: bool,
+    pub assignment: Opaque,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StoredOffset {
+    /// The two's complement of the committed number.
+    pub(crate) offset: u64,
+    pub(crate) metadata: String,
+    written_at: LogIndex,
+    request: RequestId,
+}
+
+/// Only `header`, `members` and `offsets` are stored; the rest is derived from them.
+#[derive(Debug, Default)]
+pub(crate) struct Group {
+    pub(crate) header: GroupHeader,
+    pub(crate) members: BTreeMap<MemberKey, Arc<GroupMember>>,
+    pub(crate) offsets: BTreeMap<(CatalogId, u32), StoredOffset>,
+    member_keys: BTreeMap<String, MemberKey>,
+    profile_bytes: usize,
+    offset_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PartitionGroups {
+    pub(crate) groups: BTreeMap<GroupKey, Group>,
+    pub(crate) names: BTreeMap<String, GroupKey>,
+    /// The groups that have offsets in each topic.
+    pub(crate) readers: BTreeSet<(CatalogId, GroupKey)>,
+    member_bytes: usize,
+    offset_bytes: usize,
+}
+
+impl MemberProfile {
+    pub fn subscription(&self, protocol: &str) -> Option<&Opaque> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, subscription)| subscription)
+    }
+
+    fn bytes(&self) -> usize {
+        let protocols = self.protocols.iter().map(|(name, value)| ENTRY_BYTES + name.len() + value.0.len());
+        let instance_id = self.instance_id.as_ref().map_or(0, String::len);
+        ENTRY_BYTES
+            + self.id.len()
+            + instance_id
+            + self.client_id.len()
+            + self.host.len()
+            + protocols.sum::<usize>()
+    }
+}
+
+impl GroupMember {
+    fn bytes(&self) -> usize {
+        self.profile.bytes() + self.assignment.0.len()
+    }
+}
+
+impl StoredOffset {
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.metadata.len()
+    }
+}
+
+impl Group {
+    pub(crate) fn leader(&self) -> Option<&Arc<GroupMember>> {
+        self.members.get(&self.header.leader)
+    }
+
+    fn with_id(&self, id: &str) -> Option<(MemberKey, &Arc<GroupMember>)> {
+        let key = *self.member_keys.get(id)?;
+        Some((key, self.members.get(&key)?))
+    }
+
+    fn with_instance(&self, instance_id: &str) -> Option<(MemberKey, &Arc<GroupMember>)> {
+        let mut members = self.members.iter().map(|(key, member)| (*key, member));
+        members.find(|(_, member)| member.profile.instance_id.as_deref() == Some(instance_id))
+    }
+
+    /// The member with this id, which must also own the instance id if one is given.
+    pub(crate) fn member(
+        &self,
+        id: &str,
+        instance_id: Option<&str>,
+    ) -> Result<(MemberKey, &Arc<GroupMember>), GroupRefusal> {
+        let found = self.with_id(id);
+        let Some(instance_id) = instance_id else { return found.ok_or(GroupRefusal::UnknownMember) };
+        match found.filter(|(_, member)| member.profile.instance_id.as_deref() == Some(instance_id)) {
+            Some(found) => Ok(found),
+            None if self.with_instance(instance_id).is_some() => Err(GroupRefusal::Fenced),
+            None => Err(GroupRefusal::UnknownMember),
+        }
+    }
+
+    /// As [`Self::member`], for a request that must be of the present generation.
+    pub(crate) fn current(&self, of: &MemberRef) -> Result<(MemberKey, &Arc<GroupMember>), GroupRefusal> {
+        let found = self.member(&of.id, of.instance_id.as_deref())?;
+        (of.generation == Some(self.header.generation))
+            .then_some(found)
+            .ok_or(GroupRefusal::IllegalGeneration)
+    }
+}
+
+impl PartitionGroups {
+    pub(crate) fn named(&self, name: &str) -> Option<(GroupKey, &Group)> {
+        let key = *self.names.get(name)?;
+        Some((key, self.groups.get(&key)?))
+    }
+
+    /// Replaces or removes a member.
+    fn set_member(&mut self, group: GroupKey, key: MemberKey, member: Option<Arc<GroupMember>>) {
+        let group = self.groups.entry(group).or_default();
+        if let Some(old) = group.members.remove(&key) {
+            group.member_keys.remove(&old.profile.id);
+            group.profile_bytes -= old.profile.bytes();
+            self.member_bytes -= old.bytes();
+        }
+        if let Some(new) = member {
+            group.member_keys.insert(new.profile.id.clone(), key);
+            group.profile_bytes += new.profile.bytes();
+            self.member_bytes += new.bytes();
+            group.members.insert(key, new);
+        }
+    }
+
+    /// Replaces or removes an offset.
+    fn set_offset(
+        &mut self,
+        (key, topic, partition): (GroupKey, CatalogId, u32),
+        offset: Option<StoredOffset>,
+    ) {
+        let group = self.groups.entry(key).or_default();
+        let added = offset.as_ref().map_or(0, StoredOffset::bytes);
+        let old = match offset {
+            Some(offset) => group.offsets.insert((topic, partition), offset),
+            None => group.offsets.remove(&(topic, partition)),
+        };
+        let removed = old.as_ref().map_or(0, StoredOffset::bytes);
+        group.offset_bytes = group.offset_bytes + added - removed;
+        self.offset_bytes = self.offset_bytes + added - removed;
+        if group.offsets.range((topic, 0)..=(topic, u32::MAX)).next().is_some() {
+            self.readers.insert((topic, key));
+        } else {
+            self.readers.remove(&(topic, key));
+        }
+    }
+}
+
+impl Applied {
+    /// Returns the key of the group, which is created if it does not exist.
+    fn partition_group_or_new(&mut self, name: &str) -> GroupKey {
+        let all = &mut self.partition_groups;
+        if let Some(key) = all.names.get(name) {
+            return *key;
+        }
+        let key = all.groups.last_key_value().map_or(1, |(last, _)| last + 1);
+        let header = GroupHeader { name: name.to_owned(), used_at: self.scalars.now, ..Default::default() };
+        all.groups.insert(key, Group { header, ..Group::default() });
+        all.names.insert(name.to_owned(), key);
+        self.dirty.insert(RecordKey::PartitionGroup(key));
+        key
+    }
+
+    fn change_group_header(&mut self, key: GroupKey, change: impl FnOnce(&mut GroupHeader)) {
+        if let Some(group) = self.partition_groups.groups.get_mut(&key) {
+            change(&mut group.header);
+            self.dirty.insert(RecordKey::PartitionGroup(key));
+        }
+    }
+
+    pub(in crate::applied) fn delete_partition_group(&mut self, name: &str) -> GroupOutcome {
+        let all = &mut self.partition_groups;
+        let (key, group) = all.named(name).ok_or(GroupRefusal::UnknownGroup)?;
+        if !group.members.is_empty() {
+            return Err(GroupRefusal::NotEmpty);
+        }
+        all.names.remove(name);
+        let group = all.groups.remove(&key).unwrap_or_default();
+        all.offset_bytes -= group.offset_bytes;
+        for (topic, partition) in group.offsets.into_keys() {
+            all.readers.remove(&(topic, key));
+            self.dirty.insert(RecordKey::PartitionOffset((key, topic, partition)));
+        }
+        self.dirty.insert(RecordKey::PartitionGroup(key));
+        Ok(Vec::new())
+    }
+
+    pub(in crate::applied) fn expire_partition_groups(
+        &mut self,
+        command: &ExpirePartitionGroups,
+    ) -> GroupOutcome {
+        let expire = |(name, used_at): &(String, UnixMillis)| match self.partition_groups.named(name) {
+            Some((_, group)) if group.header.used_at != *used_at => Err(GroupRefusal::NotEmpty),
+            _ => self.delete_partition_group(name).map(drop),
+        };
+        Ok(command.groups.iter().map(expire).collect())
+    }
+}
+
+impl Encoded for GroupPhase {
+    fn put(&self, out: &mut BytesMut) {
+        (*self as u8).put(out);
+    }
+
+    fn read(reader: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let phases = [Self::Empty, Self::Joining, Self::Syncing, Self::Stable];
+        phases.get(usize::from(reader.u8(field)?)).copied().ok_or_else(|| reader.malformed(field))
+    }
+}
+
+encoded_fields!(GroupHeader {
+    name,
+    protocol_type,
+    protocol,
+    generation,
+    leader,
+    phase,
+    phase_began,
+    version,
+    used_at,
+});
+encoded_fields!(GroupMember { profile, is_joining, assignment });
+encoded_fields!(StoredOffset { offset, metadata, written_at, request });
+
+impl Record for kinds::PartitionGroup {
+    const TAG: &'static [u8] = b"G\x03";
+    type Key = GroupKey;
+    type Value = Arc<GroupHeader>;
+
+    fn get(applied: &Applied, key: GroupKey) -> Option<Self::Value> {
+        applied.partition_groups.groups.get(&key).map(|group| Arc::new(group.header.clone()))
+    }
+
+    fn keys(applied: &Applied) -> impl Iterator<Item = GroupKey> {
+        applied.partition_groups.groups.keys().copied()
+    }
+
+    fn load(applied: &mut Applied, key: GroupKey, header: Self::Value) -> bool {
+        applied.partition_groups.names.insert(header.name.clone(), key);
+        applied.partition_groups.groups.entry(key).or_default().header = Arc::unwrap_or_clone(header);
+        true
+    }
+}
+
+impl Record for kinds::PartitionGroupMember {
+    const TAG: &'static [u8] = b"G\x04";
+    type Key = (GroupKey, MemberKey);
+    type Value = Arc<GroupMember>;
+
+    fn get(applied: &Applied, (group, key): Self::Key) -> Option<Self::Value> {
+        applied.partition_groups.groups.get(&group)?.members.get(&key).cloned()
+    }
+
+    fn keys(applied: &Applied) -> impl Iterator<Item = Self::Key> {
+        let groups = applied.partition_groups.groups.iter();
+        groups.flat_map(|(&key, group)| group.members.keys().map(move |&member| (key, member)))
+    }
+
+    fn load(applied: &mut Applied, (group, key): Self::Key, member: Self::Value) -> bool {
+        applied.partition_groups.set_member(group, key, Some(member));
+        true
+    }
+}
+
+impl Record for kinds::PartitionOffset {
+    const TAG: &'static [u8] = b"G\x05";
+    type Key = (GroupKey, CatalogId, u32);
+    type Value = StoredOffset;
+
+    fn get(applied: &Applied, (group, topic, partition): Self::Key) -> Option<StoredOffset> {
+        applied.partition_groups.groups.get(&group)?.offsets.get(&(topic, partition)).cloned()
+    }
+
+    fn keys(applied: &Applied) -> impl Iterator<Item = Self::Key> {
+        let groups = applied.partition_groups.groups.iter();
+        groups.flat_map(|(&key, group)| {
+            group.offsets.keys().map(move |&(topic, partition)| (key, topic, partition))
+        })
+    }
+
+    fn load(applied: &mut Applied, key: Self::Key, offset: StoredOffset) -> bool {
+        applied.partition_groups.set_offset(key, Some(offset));
+        true
+    }
+}
