@@ -47,7 +47,7 @@ use crate::transport::LiveConnection;
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 2_048;
 /// What a request must have left when its turn in a line comes, or a quarter of all its time if that is
 /// less. Brokers under too much load refuse what they cannot answer within this time
-/// (`edge::send_gate`).
+/// (`edge::policy::admission`).
 pub(crate) const TIME_FOR_AN_ANSWER: Duration = Duration::from_millis(1_000);
 /// An attempt with less time fails for that reason alone, which must not hide why the attempts before it failed.
 const CONCLUSIVE_ATTEMPT: Duration = Duration::from_millis(500);

@@ -88,11 +88,9 @@ fn check_layers(folder: &str, layers: &str, extensible: &[&str]) {
         for block in code.split("\nimpl").skip(1).filter_map(|rest| rest.split("\n}").next()) {
             let header = block.split(" {").next().unwrap_or_default();
             let name = first_word(header.rsplit([' ', ':']).next().unwrap_or_default());
-            let defines = |code: &str| {
-                words(code)
-                    .zip(words(code).skip(1))
-                    .any(|pair| pair == ("struct", name) || pair == ("enum", name))
-            };
+            let definitions =
+                ["struct _ ", "struct _(", "struct _<", "enum _ "].map(|form| form.replace('_', name));
+            let defines = |code: &str| definitions.iter().any(|text| code.contains(text));
             let owners: Vec<_> =
                 files.iter().filter(|(_, code)| defines(code)).map(|(file, _)| first_word(file)).collect();
             if header.contains(" for ") || owners.is_empty() || owners.contains(&module) {

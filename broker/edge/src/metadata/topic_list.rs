@@ -21,7 +21,7 @@ impl Metadata {
         let (mut listed, mut cursor) = (Vec::new(), Some(after.to_owned()));
         while let Some(after) = cursor.take().filter(|_| listed.len() < max) {
             let request = GroupRequest::ListTopics { after: after.clone(), max: PAGE_TOPICS };
-            // Not `Self::call`: the cursor must be taken before Deny rules shorten the page.
+            // Not `Router::call`: the cursor must be taken before Deny rules shorten the page.
             let mut page =
                 match self.router.caller().call(group, context, &request, answer_by(context)).await? {
                     GroupResponse::Topics(page) => page,

@@ -3,7 +3,7 @@
 //! A long poll cannot reserve memory while it waits: its size is unknown, and thousands wait at once. So a response
 //! is charged when it exists. One that does not fit is dropped; its request waits in FIFO order for that many
 //! bytes, and runs again with them reserved. Dropping loses nothing: a pull changes no state, and the leases of a
-//! receive are released without counting an attempt ([`crate::request`]).
+//! receive are released without counting an attempt ([`crate::request::Arrival`]).
 //!
 //! | Situation | Result |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Where the messages of a message group go.
+//! Where the messages of a message group or a lite topic go.
 //!
 //! The queue is the server's choice, by its own hash of the message group over all queues of the
 //! topic in all broker groups: producers in different languages, and ones that repeat after a failover,

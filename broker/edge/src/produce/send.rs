@@ -1,7 +1,7 @@
 //! Sends: bound to one broker group, handed to its leader.
 //!
 //! The group is chosen by the first message id (`Metadata::carrier`); where order is kept or the topic has lite
-//! topics, by what names the queue ([`crate::produce::order`], [`crate::consume::lite`]).
+//! topics, by what names the queue ([`crate::produce::order`]).
 
 use std::sync::Arc;
 

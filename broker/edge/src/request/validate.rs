@@ -1,6 +1,6 @@
 //! The rules that hold for every protocol (ADR 0052). A front enforces its own, stricter rules first.
 //!
-//! [`crate::request`] has the code of each error.
+//! `codes` has the code of each error.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! What is taken to the leader of a broker group.
 //!
-//! [`hold`](crate::routing::retries) alone finds a leader, waits for one and repeats. An errand says what one attempt is. Every
+//! `retries` alone finds a leader, waits for one and repeats. An errand says what one attempt is. Every
 //! [`GroupRequest`] is one; so is what an operator asks about the replicas of a group, which travels as a call of
 //! the admin service.
 

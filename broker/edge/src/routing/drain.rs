@@ -2,7 +2,7 @@
 //! still connected (ADR 0047).
 //!
 //! The state is in memory only, so a restarted node serves again. Other nodes learn it from their liveness probe
-//! ([`living`](crate::routing::liveness)).
+//! ([`liveness`](crate::routing::liveness)).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

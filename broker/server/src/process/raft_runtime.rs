@@ -9,7 +9,7 @@
 //! | Runs here | Does not |
 //! |---|---|
 //! | openraft's core, replication, votes, apply | requests of clients |
-//! | reading and writing the connections of the peer port | requests that came over the peer port: `edge::forward` runs them where it was made |
+//! | reading and writing the connections of the peer port | requests that came over the peer port: `routing::forward` runs them where it was made |
 
 use std::future::Future;
 

@@ -1,4 +1,4 @@
-//! The wire form of the requests of [`crate::consume::coordinator`] and [`crate::consume::consumption`].
+//! The wire form of the requests of [`crate::request::coordinator`] and [`crate::request::consumption`].
 
 use ledgermq_common::group_options::GroupOptions;
 use ledgermq_common::{

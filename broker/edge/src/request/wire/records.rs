@@ -1,4 +1,4 @@
-//! The wire form of requests about [record batches](crate::produce::record_batches).
+//! The wire form of requests about [record batches](crate::request::records).
 
 use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;

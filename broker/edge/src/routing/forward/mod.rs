@@ -8,7 +8,7 @@
 //! | produce | SendMessage, StoreBatch, record batches | bodies flow towards the leader |
 //! | consume | everything else | bodies flow from the leader; long polls wait here |
 //!
-//! A reply with deliveries may ask for word of its arrival ([`crate::request`]).
+//! A reply with deliveries may ask for word of its arrival ([`crate::request::Arrival`]).
 //!
 //! | Failure | What the caller sees |
 //! |---|---|

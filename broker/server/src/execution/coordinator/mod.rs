@@ -1,4 +1,4 @@
-//! The leader's side of the [group coordinator](ledgermq_edge::consume::coordinator).
+//! The leader's side of the [group coordinator](ledgermq_edge::request::coordinator).
 //!
 //! | Module | Subject |
 //! |---|---|
