@@ -3,21 +3,14 @@
 use std::time::Duration;
 
 use ledgermq_common::FeatureLevel;
-use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{
     ClusterStatusRequest, CreateTopicRequest, DeleteTopicRequest, ListTopicsRequest, ShowTopicRequest,
     UpgradeGroupRequest,
 };
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::support::client::{Receive, message};
-use crate::support::{Client, Cluster};
-
-async fn admin(cluster: &Cluster, node: usize) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[node].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
-}
+use crate::support::{Client, Cluster, admin, stop};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_are_created_shown_and_deleted_through_different_nodes() {
@@ -134,9 +127,4 @@ async fn a_new_group_begins_at_the_newest_feature_level_and_rises_only_with_all_
     let status = admin.cluster_status(ClusterStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.groups[0].feature_level, status.groups[0].members_know_level), (newest, None));
     stop(cluster).await;
-}
-
-async fn stop(cluster: Cluster) {
-    // A runtime must not be dropped inside another one.
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("the end of the cluster");
 }

@@ -9,12 +9,10 @@ use ledgermq_proto::messaging::StoredPlace;
 use ledgermq_proto::rocketmq::{Code, Message};
 
 use crate::growth::update;
-use crate::order::{
-    admin, group_of, number_of, start as start_with_order, step, stop as stop_with_order, take,
-};
+use crate::order::{group_of, number_of, start as start_with_order, step, take};
 use crate::support::client::{Receive, code, id, message, system};
-use crate::support::{Client, PATIENCE};
-use crate::three_nodes::{blocking, drain, roles, start, stop};
+use crate::support::{Client, PATIENCE, admin, stop};
+use crate::three_nodes::{blocking, drain, roles, start};
 
 fn pair(number: u32) -> Vec<Message> {
     vec![
@@ -57,7 +55,7 @@ async fn a_batch_is_received_from_all_of_its_topics_and_counts_as_messages() {
         let (_, messages) = client.receive(topic, "readers", receive).await;
         assert_eq!(messages.iter().map(id).collect::<Vec<_>>(), ids);
     }
-    stop_with_order(cluster).await;
+    stop(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,14 +114,14 @@ async fn what_is_wrong_with_a_batch_is_refused_with_its_code_and_stores_nothing(
             groups: vec![group.to_owned()],
             ..CreateTopicRequest::default()
         };
-        admin(&cluster).await.create_topic(create).await.expect("created");
+        admin(&cluster, 0).await.create_topic(create).await.expect("created");
     }
     let (code, told) = refused(vec![message("only-g", "1", "x"), message("only-h", "2", "x")]).await;
     assert_eq!(code, Code::BadRequest);
     assert!(told.ends_with("only-g is in g; only-h is in h"), "{told}");
     let stored = client.batch(vec![message("only-h", "1", "x"), message("debits", "2", "x")]).await;
     assert_eq!(stored.broker_group, "h");
-    stop_with_order(cluster).await;
+    stop(cluster).await;
 }
 
 /// A repeat after a growth is the first try, also where its message groups would go elsewhere now.
@@ -173,7 +171,7 @@ async fn a_batch_with_order_is_stored_once_across_the_growth_of_its_topic() {
         }
     }
     assert!(seen.values().all(|numbers| numbers.is_sorted()), "{seen:?}");
-    stop_with_order(cluster).await;
+    stop(cluster).await;
 }
 
 /// The leader dies with batches proposed and not answered. Whatever became of each of them, its repeat

@@ -22,7 +22,7 @@ use crate::members::of_the_first_release;
 use crate::remoting::start;
 use crate::remoting_messages::{TOPIC, connect, from_queue, pulled, to_queue};
 use crate::support::client::{self, Receive};
-use crate::support::{Client, Cluster, Node, PATIENCE};
+use crate::support::{Client, Cluster, Node, PATIENCE, admin};
 
 /// Separators, quotes, a line end and a character of several bytes.
 const GROUP: &str = "billing.app/eu \"1\",a=b\\\n\0é*";
@@ -248,7 +248,7 @@ fn wide_names_and_headers_wait_for_their_feature_level() {
         assert!(refused.message.contains("`ledgermq admin cluster upgrade`"), "{refused:?}");
     }
     node.at_edge(async |_| {
-        let mut admin = crate::members::admin(&cluster).await;
+        let mut admin = admin(&cluster, 0).await;
         let upgrade = UpgradeGroupRequest { group: "g".to_owned(), ..UpgradeGroupRequest::default() };
         admin.upgrade_group(upgrade).await.expect("all members know the level");
     });
@@ -284,7 +284,7 @@ fn an_administrator_manages_existing_wide_names_and_creates_none() {
     send(node, &context(), &[in_first_queue(name, "id", "paid")]).expect("stored");
     pull(node, name, GROUP).expect("read");
     node.at_edge(async |_| {
-        let mut admin = crate::members::admin(&cluster).await;
+        let mut admin = admin(&cluster, 0).await;
         let set = |name: &str| wire::SetConsumerGroupRequest {
             name: name.to_owned(),
             max_attempts: 3,

@@ -10,7 +10,7 @@ use ledgermq_proto::rocketmq::{Code, Message, MessageType, SendResultEntry};
 use tonic::transport::Endpoint;
 
 use crate::support::client::{Receive, code, id, message, system};
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, stop};
 
 const AHEAD_MS: u64 = 1_500;
 const DAY_S: u64 = 24 * 3600;
@@ -21,7 +21,7 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).expect("a time")
 }
 
-fn delayed(topic: &str, id: &str, at_ms: u64) -> Message {
+pub fn delayed(topic: &str, id: &str, at_ms: u64) -> Message {
     let mut message = message(topic, id, id);
     let system = message.system_properties.as_mut().expect("system properties");
     system.delivery_timestamp = Some(prost_types::Timestamp {
@@ -47,10 +47,6 @@ async fn start(nodes: usize) -> Cluster {
     };
     admin.create_topic(create).await.expect("created");
     cluster
-}
-
-async fn stop(cluster: Cluster) {
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("the end of the cluster");
 }
 
 async fn send(client: &Client, message: Message) -> SendResultEntry {

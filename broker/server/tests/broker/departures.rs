@@ -6,8 +6,8 @@ use std::time::Duration;
 use ledgermq_proto::rocketmq::{Code, Message, ReceiveMessageRequest};
 
 use crate::support::client::{Receive, duration, id, message, queue, resource, system};
-use crate::support::{Client, Cluster, Node, PATIENCE, eventually};
-use crate::three_nodes::{blocking, start, stop};
+use crate::support::{Client, Cluster, Node, PATIENCE, eventually, stop};
+use crate::three_nodes::{blocking, start};
 
 /// Far longer than a test waits: only a message that was given back comes again.
 const LEASE: Duration = Duration::from_secs(600);

@@ -14,10 +14,10 @@ use ledgermq_proto::rocketmq::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::support::client::{Receive, id, message, resource, tagged};
-use crate::support::{Client, Cluster, PATIENCE};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 const TAGS: [&str; 3] = ["a", "b", "c"];
 
@@ -37,15 +37,6 @@ async fn start(nodes: usize, lapse_ms: u64, message_type: MessageType) -> Cluste
     };
     admin(&cluster, 0).await.create_topic(create).await.expect("created");
     cluster
-}
-
-async fn stop(cluster: Cluster) {
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("dropped");
-}
-
-async fn admin(cluster: &Cluster, node: usize) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[node].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
 }
 
 /// Another client on the same connection.

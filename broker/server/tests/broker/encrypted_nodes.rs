@@ -7,8 +7,8 @@ use rcgen::date_time_ymd;
 
 use crate::support::authority::Authority;
 use crate::support::client::message;
-use crate::support::{Client, Cluster, Node, eventually};
-use crate::three_nodes::{blocking, drain, stop};
+use crate::support::{Client, Cluster, Node, eventually, stop};
+use crate::three_nodes::{blocking, drain};
 
 const EXPIRES: &str = "ledgermq_peer_certificate_expires_seconds";
 const CONNECTIONS: &str = "ledgermq_peer_connections";

@@ -14,19 +14,19 @@ use ledgermq_proto::rocketmq::{Code, Message, MessageType};
 use tokio::time::Instant;
 use tonic::{Code as GrpcCode, Status};
 
-use crate::order::{admin, group_of, number_of, short, start, step, stop, take};
+use crate::order::{group_of, number_of, short, start, step, take};
 use crate::support::client::{Receive, code, id, system};
-use crate::support::{Client, Cluster, PATIENCE};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 pub async fn update(cluster: &Cluster, name: &str, queues: u32) -> Result<(Topic, bool), Status> {
     let request = UpdateTopicRequest { name: name.to_owned(), queues };
-    let answer = admin(cluster).await.update_topic(request).await?.into_inner();
+    let answer = admin(cluster, 0).await.update_topic(request).await?.into_inner();
     Ok((answer.topic.expect("a topic"), answer.changed))
 }
 
 async fn show(cluster: &Cluster) -> ShowTopicResponse {
     let request = ShowTopicRequest { name: "steps".to_owned() };
-    admin(cluster).await.show_topic(request).await.expect("shown").into_inner()
+    admin(cluster, 0).await.show_topic(request).await.expect("shown").into_inner()
 }
 
 /// Receives from both broker groups and acknowledges, until nothing comes.
@@ -65,14 +65,14 @@ async fn a_growth_to_no_queues_too_many_or_fewer_is_refused() {
     assert_eq!((topic.queues, topic.generation, changed), (5, 1, true));
     client.send(step("k", 0)).await;
     let delete = DeleteTopicRequest { name: "steps".to_owned() };
-    admin(&cluster).await.delete_topic(delete).await.expect("deleted");
+    admin(&cluster, 0).await.delete_topic(delete).await.expect("deleted");
     let create = CreateTopicRequest {
         name: "steps".to_owned(),
         queues: 2,
         message_type: MessageType::Fifo as i32,
         ..Default::default()
     };
-    let made = admin(&cluster).await.create_topic(create).await.expect("created").into_inner();
+    let made = admin(&cluster, 0).await.create_topic(create).await.expect("created").into_inner();
     assert_eq!(made.topic.expect("a topic").generation, 0);
     client.send(step("k", 1)).await;
     let began = Instant::now();
@@ -85,7 +85,7 @@ async fn a_growth_to_no_queues_too_many_or_fewer_is_refused() {
     assert_eq!(taken.iter().map(number_of).collect::<Vec<_>>(), [1]);
     // A topic without order just gets them.
     let create = CreateTopicRequest { name: "plain".to_owned(), queues: 2, ..Default::default() };
-    admin(&cluster).await.create_topic(create).await.expect("created");
+    admin(&cluster, 0).await.create_topic(create).await.expect("created");
     let (topic, changed) = update(&cluster, "plain", 7).await.expect("more");
     assert_eq!((topic.queues, topic.generation, changed), (7, 0, true));
     stop(cluster).await;
@@ -180,7 +180,8 @@ async fn what_comes_after_a_growth_waits_for_what_was_before_in_every_broker_gro
         }
     }
     assert_eq!(next.len(), 16);
-    let topics = admin(&cluster).await.list_topics(ListTopicsRequest {}).await.expect("listed").into_inner();
+    let topics =
+        admin(&cluster, 0).await.list_topics(ListTopicsRequest {}).await.expect("listed").into_inner();
     let listed = topics.topics.iter().find(|topic| topic.name == "steps").expect("steps");
     assert_eq!((listed.generation, listed.draining.as_slice()), (1, [].as_slice()));
 
@@ -191,7 +192,7 @@ async fn what_comes_after_a_growth_waits_for_what_was_before_in_every_broker_gro
         reset_id: 0,
         to: Some(reset_offsets_request::To::Beginning(true)),
     };
-    admin(&cluster).await.reset_offsets(reset).await.expect("reset");
+    admin(&cluster, 0).await.reset_offsets(reset).await.expect("reset");
     let mut numbers = Vec::new();
     let began = Instant::now();
     while numbers.len() < 32 && began.elapsed() < PATIENCE {

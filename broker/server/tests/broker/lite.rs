@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ledgermq_broker::config::GroupEntry;
-use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{CreateTopicRequest, SetConsumerGroupRequest, ShowLiteTopicsRequest};
 use ledgermq_proto::rocketmq::settings::PubSub;
 use ledgermq_proto::rocketmq::telemetry_command::Command;
@@ -16,10 +15,9 @@ use ledgermq_proto::rocketmq::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::support::client::{Receive, code, handle, id, message, resource, system};
-use crate::support::{Client, Cluster, PATIENCE};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 fn short() -> Receive {
     Receive { poll: Duration::from_millis(300), ..Receive::default() }
@@ -29,11 +27,6 @@ fn lite(lite_topic: &str, id: &str) -> Message {
     let mut message = message("rooms", id, id);
     message.system_properties.as_mut().expect("system properties").lite_topic = Some(lite_topic.to_owned());
     message
-}
-
-async fn admin(cluster: &Cluster) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[0].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
 }
 
 /// Nodes with two groups, and a topic in both.
@@ -53,12 +46,8 @@ async fn start(nodes: usize, name: &str, message_type: MessageType) -> Cluster {
         message_type: message_type as i32,
         ..CreateTopicRequest::default()
     };
-    admin(&cluster).await.create_topic(create).await.expect("created");
+    admin(&cluster, 0).await.create_topic(create).await.expect("created");
     cluster
-}
-
-async fn stop(cluster: Cluster) {
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("dropped");
 }
 
 async fn sync(client: &Client, action: LiteSubscriptionAction, names: &[&str]) -> Code {
@@ -162,7 +151,7 @@ async fn lite_topics_reach_their_reader_in_order_also_across_the_death_of_a_lead
             sender.send(lite(name, &format!("{name}-{number}"))).await;
         }
     }
-    let shown = admin(&cluster)
+    let shown = admin(&cluster, 0)
         .await
         .show_lite_topics(ShowLiteTopicsRequest { topic: "rooms".to_owned(), ..Default::default() })
         .await
@@ -228,7 +217,7 @@ async fn a_client_that_lost_a_lite_topic_is_told_on_its_stream_through_whatever_
         lite_client_quota: Some(7),
         ..SetConsumerGroupRequest::default()
     };
-    admin(&cluster).await.set_consumer_group(set).await.expect("set");
+    admin(&cluster, 0).await.set_consumer_group(set).await.expect("set");
     let old = Client::connect(&cluster.nodes[0].client_addr()).await;
     let new = Client::connect(&cluster.nodes[1].client_addr()).await;
     let mut heard = telemetry(&old, ClientType::LitePushConsumer).await;
@@ -286,7 +275,7 @@ async fn lite_requests_that_do_not_fit_get_their_codes_and_a_suspended_delivery_
         message_type: MessageType::Lite as i32,
         ..CreateTopicRequest::default()
     };
-    admin(&cluster).await.create_topic(create).await.expect("created");
+    admin(&cluster, 0).await.create_topic(create).await.expect("created");
     assert_eq!(sync_for(&client, "agents", "others", add, &["a"]).await, Code::BadRequest, "bound to rooms");
     assert_eq!(client.receive("others", "agents", short()).await.0, Code::BadRequest);
     assert_eq!(client.receive("plain", "agents", short()).await.0, Code::BadRequest, "no lite topic");
@@ -297,7 +286,7 @@ async fn lite_requests_that_do_not_fit_get_their_codes_and_a_suspended_delivery_
         fifo: Some(true),
         ..SetConsumerGroupRequest::default()
     };
-    admin(&cluster).await.set_consumer_group(set).await.expect("set");
+    admin(&cluster, 0).await.set_consumer_group(set).await.expect("set");
     let request = QueryAssignmentRequest {
         topic: Some(resource("rooms")),
         group: Some(resource("agents")),

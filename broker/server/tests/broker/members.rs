@@ -11,7 +11,6 @@ use ledgermq_broker::execution::Executor;
 use ledgermq_common::{ConsumerGroupName, FeatureLevel, NodeId, QueueId, QueueOffset};
 use ledgermq_edge::request::coordinator::{CoordinatorRequest, DescribeGroup, WatchGroups};
 use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse, LocalGroups as _};
-use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{
     ConsumerGroup, ListDeadLettersRequest, RedriveDeadLettersRequest, ShowConsumerGroupRequest,
     UpgradeGroupRequest,
@@ -27,12 +26,11 @@ use ledgermq_remoting::headers::{
     CommitOffsetRequest, ConsumerGroupRequest, Header, PullRequest, SendBackRequest, UnregisterRequest,
 };
 use tokio::runtime::Runtime;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::remoting::{Nothing, Wire, configured, start};
 use crate::remoting_messages::{bodies, pulled, stored, to_queue};
 use crate::support::client::{Receive, message};
-use crate::support::{Client, Cluster, eventually};
+use crate::support::{Client, Cluster, admin, eventually};
 
 pub const GROUP: &str = "billing";
 const TOPIC: &str = "orders";
@@ -202,11 +200,6 @@ fn send(cluster: &Cluster) {
     });
 }
 
-pub async fn admin(cluster: &Cluster) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[0].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
-}
-
 fn ids(expected: &[&str]) -> BTreeSet<String> {
     expected.iter().map(|id| (*id).to_owned()).collect()
 }
@@ -308,7 +301,7 @@ fn a_message_that_fails_comes_again_after_its_wait_and_is_a_dead_letter_in_the_e
     }
 
     runtime().block_on(async {
-        let mut admin = admin(&cluster).await;
+        let mut admin = admin(&cluster, 0).await;
         let list = ListDeadLettersRequest { consumer_group: GROUP.to_owned(), ..Default::default() };
         let listed = admin.list_dead_letters(list).await.expect("the dead letters").into_inner().letters;
         let names: Vec<_> = listed[0].properties.keys().collect();
@@ -333,7 +326,7 @@ fn clients_of_two_protocols_do_not_both_get_the_messages_of_a_consumer_group() {
     send(&cluster);
     runtime().block_on(async {
         let client = Client::connect(&cluster.nodes[0].client_addr()).await;
-        let mut admin = admin(&cluster).await;
+        let mut admin = admin(&cluster, 0).await;
         let mut show = async |name: &str| -> ConsumerGroup {
             let request = ShowConsumerGroupRequest { name: name.to_owned(), with_members: false };
             let shown = admin.show_consumer_group(request).await.expect("an answer").into_inner();
@@ -403,7 +396,7 @@ fn below_their_feature_level_clients_of_rocketmq_4_hear_that_it_has_to_be_raised
     }
 
     let upgrade = UpgradeGroupRequest { group: "g".to_owned(), ..UpgradeGroupRequest::default() };
-    let raised = runtime().block_on(async { admin(&cluster).await.upgrade_group(upgrade).await });
+    let raised = runtime().block_on(async { admin(&cluster, 0).await.upgrade_group(upgrade).await });
     assert_eq!(raised.expect("all members know it").into_inner().level, FeatureLevel::NEWEST.get());
     assert_eq!(consumer.heartbeat().code, response::SUCCESS);
     assert_eq!(consumer.lock(&[0, 1]), [0, 1]);
@@ -421,7 +414,7 @@ fn a_command_above_the_feature_level_never_reaches_the_log() {
     assert!(rejected.contains("`ledgermq admin cluster upgrade`"), "{rejected}");
 
     let quota = crate::quotas::rule("produce:user:*", "");
-    let rejected = runtime().block_on(async { admin(&cluster).await.set_quota(quota).await });
+    let rejected = runtime().block_on(async { admin(&cluster, 0).await.set_quota(quota).await });
     let rejected = rejected.expect_err("level 0");
     assert!(rejected.message().contains("quotas need feature level 3"), "{rejected}");
 }

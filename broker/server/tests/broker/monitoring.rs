@@ -12,9 +12,7 @@ use tonic::transport::Channel;
 
 use crate::delayed::delayed_by;
 use crate::support::client::{Receive, handle, id, message, tagged};
-use crate::support::{Client, Cluster, PATIENCE};
-use crate::three_nodes::stop;
-use crate::transactions::admin;
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 type Admin = AdminClient<Channel>;
 
@@ -245,7 +243,7 @@ async fn the_history_survives_its_leader_and_a_broker_group_without_one_spoils_o
         [10.0; 2]
     );
 
-    let elsewhere = crate::transactions::admin(&cluster, 1).await;
+    let elsewhere = crate::support::admin(&cluster, 1).await;
     let search = wire::ListClientsRequest { search: "BILLING".to_owned(), ..Default::default() };
     let listed = until("the client of node 1", async || {
         elsewhere.clone().list_clients(search.clone()).await.expect("clients").into_inner().clients.pop()

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::client::{Receive, code, handle, id, message, system, tagged};
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, stop};
 use futures_util::StreamExt as _;
 use ledgermq_common::ReceiptHandle;
 use ledgermq_proto::rocketmq::{Code, DigestType, Encoding};
@@ -258,9 +258,4 @@ async fn probes_and_metrics_tell_the_state_of_the_node() {
         assert!(metrics.lines().any(|found| found == line), "{line} is missing from\n{metrics}");
     }
     stop(cluster).await;
-}
-
-async fn stop(cluster: Cluster) {
-    // A runtime must not be dropped inside another one.
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("the end of the cluster");
 }

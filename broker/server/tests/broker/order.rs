@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ledgermq_broker::config::GroupEntry;
-use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{CreateTopicRequest, SetConsumerGroupRequest, ShowTopicRequest};
 use ledgermq_proto::rocketmq::{
     Code, Message, MessageType, QueryAssignmentRequest, QueryRouteRequest, SendMessageRequest,
 };
-use tonic::transport::{Channel, Endpoint};
 
 use crate::support::client::{Receive, code, message, resource, system};
-use crate::support::{Client, Cluster, PATIENCE};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 const QUEUES: u32 = 3;
 
@@ -29,11 +27,6 @@ pub fn step(message_group: &str, number: u32) -> Message {
     message
 }
 
-pub async fn admin(cluster: &Cluster) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[0].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
-}
-
 /// Nodes with two groups, a topic with order in both, and a consumer group that keeps it.
 pub async fn start(nodes: usize) -> Cluster {
     let start = move || {
@@ -45,7 +38,7 @@ pub async fn start(nodes: usize) -> Cluster {
         })
     };
     let cluster = tokio::task::spawn_blocking(start).await.expect("a cluster");
-    let mut operator = admin(&cluster).await;
+    let mut operator = admin(&cluster, 0).await;
     let create = CreateTopicRequest {
         name: "steps".to_owned(),
         queues: QUEUES,
@@ -60,10 +53,6 @@ pub async fn start(nodes: usize) -> Cluster {
     };
     operator.set_consumer_group(set).await.expect("set");
     cluster
-}
-
-pub async fn stop(cluster: Cluster) {
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("dropped");
 }
 
 pub fn group_of(message: &Message) -> &str {
@@ -96,7 +85,7 @@ async fn a_message_group_is_one_queue_of_one_broker_group_through_any_node() {
             clients[(group as usize + number as usize) % 2].send(step).await;
         }
     }
-    let shown = admin(&cluster).await.show_topic(ShowTopicRequest { name: "steps".to_owned() }).await;
+    let shown = admin(&cluster, 0).await.show_topic(ShowTopicRequest { name: "steps".to_owned() }).await;
     let queues = shown.expect("shown").into_inner().queues;
     assert_eq!(queues.len(), 2 * QUEUES as usize);
     assert!(queues.iter().filter(|queue| queue.max_offset > 0).count() >= 4, "{queues:?}");
@@ -185,7 +174,7 @@ async fn one_holder_at_a_time_also_across_the_death_of_a_leader() {
     for number in 0..6 {
         first.send(step("only", number)).await;
     }
-    let shown = admin(&cluster).await.show_topic(ShowTopicRequest { name: "steps".to_owned() }).await;
+    let shown = admin(&cluster, 0).await.show_topic(ShowTopicRequest { name: "steps".to_owned() }).await;
     let queues = shown.expect("shown").into_inner().queues;
     let broker =
         queues.into_iter().find(|queue| queue.max_offset == 6).expect("one queue has them all").group;

@@ -12,9 +12,9 @@ use ledgermq_proto::admin::{
 use ledgermq_proto::rocketmq::{Code, Message};
 use ledgermq_state::Isolation;
 
-use crate::order::{self, admin, number_of, step, stop, take};
+use crate::order::{self, number_of, step, take};
 use crate::support::client::{Pull, Receive, code, handle, id, system, tagged};
-use crate::support::{Client, Cluster, Node, eventually};
+use crate::support::{Client, Cluster, Node, admin, eventually, stop};
 
 fn order(number: u32) -> Message {
     let tag = if number.is_multiple_of(2) { "even" } else { "odd" };
@@ -27,7 +27,7 @@ fn order(number: u32) -> Message {
 async fn start(nodes: usize) -> Cluster {
     let cluster = tokio::task::spawn_blocking(move || Cluster::start(nodes)).await.expect("a cluster");
     let create = CreateTopicRequest { name: "orders".to_owned(), queues: 1, ..CreateTopicRequest::default() };
-    admin(&cluster).await.create_topic(create).await.expect("created");
+    admin(&cluster, 0).await.create_topic(create).await.expect("created");
     cluster
 }
 
@@ -87,7 +87,8 @@ async fn a_large_send_is_one_record_through_any_node_and_its_retry_is_stored_onc
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_of_a_batch_is_filtered_found_dead_lettered_and_redriven_by_itself() {
     let cluster = start(1).await;
-    let (client, mut admin) = (Client::connect(&cluster.nodes[0].client_addr()).await, admin(&cluster).await);
+    let (client, mut admin) =
+        (Client::connect(&cluster.nodes[0].client_addr()).await, admin(&cluster, 0).await);
     send(&client, (0..20).map(order)).await;
     assert_eq!(entry_sizes(&cluster.nodes[0], 20), [20]);
 
@@ -127,7 +128,7 @@ async fn store_batch_and_a_topic_with_single_records_recognize_a_partial_retry()
     client.batch((20..24).map(order).collect()).await;
     let settings = [BATCH_RECORDS.to(false)].into_iter().collect();
     let configure = ConfigureTopicRequest { name: "orders".to_owned(), groups: Vec::new(), settings };
-    admin(&cluster).await.configure_topic(configure).await.expect("configured");
+    admin(&cluster, 0).await.configure_topic(configure).await.expect("configured");
     assert_eq!(send(&client, (24..44).map(order)).await, offsets(24..44));
     assert_eq!(send(&client, (30..50).map(order)).await, offsets(30..50));
     assert_eq!(entry_sizes(&cluster.nodes[0], 50), [1; 50]);

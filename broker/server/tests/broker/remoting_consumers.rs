@@ -18,7 +18,7 @@ use ledgermq_remoting::headers::{
 use crate::remoting::{Nothing, Wire, start};
 use crate::remoting_messages::{TOPIC, bodies, pulled, records_of, stored, to_queue};
 use crate::support::client::Receive;
-use crate::support::{Client, Cluster, eventually};
+use crate::support::{Client, Cluster, admin, eventually};
 use crate::topic_config::{Fields, gauge};
 
 const GROUP: &str = "billing";
@@ -250,7 +250,7 @@ fn a_new_group_starts_at_the_end_only_once_the_first_message_has_expired() {
     assert_eq!(pop(&mut tool, "early", 1), "a b|c d");
     let retain = |retention_ms| {
         block_on(async {
-            let mut admin = crate::members::admin(&cluster).await;
+            let mut admin = admin(&cluster, 0).await;
             let set = SetTopicRetentionRequest { topic: TOPIC.to_owned(), retention_ms: Some(retention_ms) };
             admin.set_topic_retention(set).await.expect("set");
         });

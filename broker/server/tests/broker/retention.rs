@@ -3,15 +3,14 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{
     CreateTopicRequest, SetTopicRetentionRequest, ShowRetentionRequest, ShowTopicRequest,
 };
-use ledgermq_proto::rocketmq::{Code, Message, MessageType};
-use tonic::transport::{Channel, Endpoint};
+use ledgermq_proto::rocketmq::{Code, MessageType};
 
+use crate::delayed::delayed;
 use crate::support::client::{Receive, code, id, message, system};
-use crate::support::{Client, Cluster, Node};
+use crate::support::{Client, Cluster, Node, admin};
 
 const BODY_BYTES: usize = 32 << 10;
 const PRODUCERS: usize = 8;
@@ -26,23 +25,8 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).expect("a time")
 }
 
-fn delayed(topic: &str, id: &str, at_ms: u64) -> Message {
-    let mut message = message(topic, id, id);
-    let system = message.system_properties.as_mut().expect("system properties");
-    system.delivery_timestamp = Some(prost_types::Timestamp {
-        seconds: i64::try_from(at_ms / 1000).expect("seconds"),
-        nanos: i32::try_from(at_ms % 1000 * 1_000_000).expect("nanoseconds"),
-    });
-    message
-}
-
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("it ended")
-}
-
-async fn admin(cluster: &Cluster, node: usize) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[node].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
 }
 
 /// Every send is acknowledged, or fails the test.

@@ -14,8 +14,7 @@ use ledgermq_proto::rocketmq::{Code, MessageType, QueryRouteRequest};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::support::client::{Receive, UNARY_DEADLINE, code, id, message, resource};
-use crate::support::{Client, Cluster, PATIENCE};
-use crate::three_nodes::stop;
+use crate::support::{Client, Cluster, PATIENCE, stop};
 
 /// One node with the groups `g` and `h`, where a first send creates a topic.
 async fn start() -> (Cluster, Client, AdminClient<Channel>) {

@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::client::{Receive, code, id, message};
-use crate::support::{Client, Cluster, Node, PATIENCE};
-use crate::transactions::admin;
+use crate::support::{Client, Cluster, Node, PATIENCE, admin, stop};
 use ledgermq_proto::admin::TransferLeadershipRequest;
 use ledgermq_proto::rocketmq::{Code, SendMessageResponse};
 
@@ -201,11 +200,6 @@ pub async fn drain(client: &Client, topic: &str, group: &str, count: usize) -> B
 
 pub async fn start() -> Cluster {
     tokio::task::spawn_blocking(|| Cluster::start(3)).await.expect("a cluster")
-}
-
-pub async fn stop(cluster: Cluster) {
-    // A runtime must not be dropped inside another one.
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("the end of the cluster");
 }
 
 /// The leader and another node.

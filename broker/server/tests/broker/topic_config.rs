@@ -15,11 +15,11 @@ use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::{Ext, Frame};
 use ledgermq_remoting::headers::{Header, Names, SendRequest};
 
-use crate::order::{self, admin, group_of, number_of, short, step, stop, take};
+use crate::order::{self, group_of, number_of, short, step, take};
 use crate::remoting::{Nothing, Wire, start};
 use crate::remoting_messages::to_queue;
 use crate::support::client::{UNARY_DEADLINE, code, message, resource};
-use crate::support::{Client, Cluster, PATIENCE, eventually};
+use crate::support::{Client, Cluster, PATIENCE, admin, eventually, stop};
 
 /// Header fields, written as `name=value name=value`.
 pub struct Fields<'a>(pub &'a str);
@@ -293,13 +293,13 @@ fn change(name: &str, groups: &[&str], settings: &[(String, String)]) -> Configu
 
 async fn configure(cluster: &Cluster, name: &str, groups: &[&str], settings: &[(String, String)]) {
     let request = change(name, groups, settings);
-    admin(cluster).await.configure_topic(request).await.expect("configured");
+    admin(cluster, 0).await.configure_topic(request).await.expect("configured");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_apply_to_the_named_broker_groups_and_an_invalid_change_sets_none() {
     let cluster = order::start(1).await;
-    let mut admin = admin(&cluster).await;
+    let mut admin = admin(&cluster, 0).await;
     configure(&cluster, "steps", &["g"], &[RETENTION_MS.to(60_000), RESERVE_TIME.to(5)]).await;
     for wrong in [PERM.to(256), RETENTION_MS.to(0), ("retention".to_owned(), "1".to_owned())] {
         let rejected = admin.configure_topic(change("steps", &[], &[RESERVE_TIME.to(6), wrong])).await;
@@ -321,7 +321,7 @@ async fn settings_apply_to_the_named_broker_groups_and_an_invalid_change_sets_no
 /// Returns the broker group and the number of each queue that has messages.
 async fn used_queues(cluster: &Cluster, name: &str) -> Vec<(String, u32)> {
     let shown =
-        admin(cluster).await.show_topic(ShowTopicRequest { name: name.to_owned() }).await.expect("shown");
+        admin(cluster, 0).await.show_topic(ShowTopicRequest { name: name.to_owned() }).await.expect("shown");
     let used = shown.into_inner().queues.into_iter().filter(|queue| queue.max_offset > 0);
     used.map(|queue| (queue.group, queue.id)).collect()
 }
@@ -332,7 +332,7 @@ async fn grpc_clients_avoid_closed_queues_and_broker_groups() {
     let client = Client::connect(&cluster.nodes[0].client_addr()).await;
     let create =
         ledgermq_proto::admin::CreateTopicRequest { name: "t".to_owned(), queues: 2, ..Default::default() };
-    admin(&cluster).await.create_topic(create).await.expect("created");
+    admin(&cluster, 0).await.create_topic(create).await.expect("created");
     configure(&cluster, "t", &["g"], &[WRITE_QUEUES.to(1)]).await;
     configure(&cluster, "t", &["h"], &[PERM.to(0)]).await;
 
@@ -352,7 +352,7 @@ async fn grpc_clients_avoid_closed_queues_and_broker_groups() {
     assert_eq!(client.receive("t", "c", short()).await.0, Code::Forbidden);
     configure(&cluster, "t", &["g"], &[PERM.to(4), READ_QUEUES.to(0)]).await;
     let shown =
-        admin(&cluster).await.show_topic_config(ShowTopicConfigRequest { name: "t".to_owned() }).await;
+        admin(&cluster, 0).await.show_topic_config(ShowTopicConfigRequest { name: "t".to_owned() }).await;
     assert_eq!(shown.expect("shown").into_inner().groups[0].hidden_messages, 16);
     configure(&cluster, "t", &["g"], &[READ_QUEUES.to(2)]).await;
     assert_eq!(client.receive("t", "c", Default::default()).await.1.len(), 16);
@@ -371,7 +371,7 @@ async fn a_fifo_topic_shrinks_under_a_backlog_and_keeps_its_order() {
             assert_eq!(code(sent.status.as_ref()), Code::Ok);
         }
     }
-    let shown = admin(&cluster).await.show_topic(ShowTopicRequest { name: "steps".to_owned() }).await;
+    let shown = admin(&cluster, 0).await.show_topic(ShowTopicRequest { name: "steps".to_owned() }).await;
     let shown = shown.expect("shown").into_inner();
     let current = shown.generations.iter().filter(|of| of.state == "current");
     assert_eq!(current.map(|of| (of.number, of.queues)).collect::<Vec<_>>(), [(2, 4), (2, 4)]);

@@ -10,8 +10,8 @@ use tonic::transport::Channel;
 
 use crate::delayed::delayed_by;
 use crate::support::client::{Receive, code, handle, message};
-use crate::support::{Client, Cluster, PATIENCE};
-use crate::transactions::{admin, end, half, stop};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
+use crate::transactions::{end, half};
 
 type Story = Vec<(String, String)>;
 

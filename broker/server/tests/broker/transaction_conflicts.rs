@@ -16,8 +16,7 @@ use tonic::transport::Channel;
 use crate::remoting::{Nothing, Wire, start};
 use crate::remoting_messages::{bodies, connect, records_of, stored, to_queue};
 use crate::remoting_queries::{by_key, query};
-use crate::support::{Cluster, eventually};
-use crate::transactions::admin;
+use crate::support::{Cluster, admin, eventually};
 
 const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;

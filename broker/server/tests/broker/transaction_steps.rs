@@ -10,8 +10,8 @@ use ledgermq_proto::admin::{CreateTopicRequest, ListTransactionsRequest, ShowTra
 use ledgermq_proto::rocketmq::{Code, MessageType, TransactionResolution};
 
 use crate::support::client::{Receive, code, id};
-use crate::support::{Client, Cluster, PATIENCE, http_get};
-use crate::transactions::{Producer, admin, end, half, short, stop};
+use crate::support::{Client, Cluster, PATIENCE, admin, http_get, stop};
+use crate::transactions::{Producer, end, half, short};
 
 const CHECK_AFTER_MS: u64 = 3_000;
 const CHECK_INTERVAL_MS: u64 = 5_000;

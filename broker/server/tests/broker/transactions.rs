@@ -7,7 +7,6 @@ use std::time::Duration;
 use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::TRANSACTION_OUTCOME_MS;
-use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::transaction::State;
 use ledgermq_proto::admin::{
     CreateTopicRequest, EndTransactionRequest as AdminEnd, ListTransactionsRequest, ShowTransactionRequest,
@@ -25,10 +24,9 @@ use ledgermq_state::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::support::client::{Receive, code, id, message, resource, system};
-use crate::support::{Client, Cluster, PATIENCE};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 const CHECK_AFTER_MS: u64 = 500;
 const CHECK_INTERVAL_MS: u64 = 1_000;
@@ -43,11 +41,6 @@ pub(crate) fn half(topic: &str, id: &str) -> Message {
     message.system_properties.as_mut().expect("system properties").message_type =
         MessageType::Transaction as i32;
     message
-}
-
-pub(crate) async fn admin(cluster: &Cluster, node: usize) -> AdminClient<Channel> {
-    let address = format!("http://{}", cluster.nodes[node].client_addr());
-    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
 }
 
 async fn start(nodes: usize) -> Cluster {
@@ -71,10 +64,6 @@ async fn start_with(nodes: usize, check_interval_ms: u64) -> Cluster {
     };
     admin(&cluster, 0).await.create_topic(create).await.expect("created");
     cluster
-}
-
-pub(crate) async fn stop(cluster: Cluster) {
-    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("dropped");
 }
 
 /// Sends a half and answers its transaction id.

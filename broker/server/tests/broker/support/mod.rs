@@ -16,10 +16,12 @@ use ledgermq_broker::config::{GroupEntry, NodeEntry};
 use ledgermq_broker::execution::HostedGroup;
 use ledgermq_broker::{Broker, BrokerConfig};
 use ledgermq_edge::Edge;
+use ledgermq_proto::admin::admin_client::AdminClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
+use tonic::transport::{Channel, Endpoint};
 
 pub use client::Client;
 
@@ -289,4 +291,14 @@ pub fn http_get(address: &str, path: &str) -> (u16, String) {
     let status = response.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
     let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     (status, body.to_owned())
+}
+
+pub async fn admin(cluster: &Cluster, node: usize) -> AdminClient<Channel> {
+    let address = format!("http://{}", cluster.nodes[node].client_addr());
+    AdminClient::new(Endpoint::from_shared(address).expect("an address").connect().await.expect("a broker"))
+}
+
+/// Drops the cluster on another thread, because a runtime must not be dropped inside another one.
+pub async fn stop(cluster: Cluster) {
+    tokio::task::spawn_blocking(move || drop(cluster)).await.expect("the end of the cluster");
 }
