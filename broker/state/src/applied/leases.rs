@@ -43,12 +43,15 @@ impl Applied {
         if self.by_offsets.contains_key(&command.consumer_group) {
             return Ok(Vec::new());
         }
-        let now = self.scalars.now;
         let key = (command.consumer_group, command.topic);
         let subscription = self.subscriptions.entry(key).or_default();
+        let is_shortened = defects::is_active(Defect::ShortenedLease);
         let mut granting = Granting {
-            command,
-            now,
+            invisible_ms: if is_shortened { command.invisible_ms / 2 } else { command.invisible_ms },
+            client: command.client,
+            received_by: AttemptHash::of(command.client, &command.attempt_id),
+            auto_renew: command.auto_renew,
+            now: self.scalars.now,
             attempts_max,
             next_epoch: &mut self.scalars.next_epoch,
             granted: Vec::new(),
@@ -257,13 +260,16 @@ impl Subscription {
     }
 }
 
-/// The work on one lease command.
-struct Granting<'a> {
-    command: &'a LeaseMessages,
-    now: UnixMillis,
-    attempts_max: u32,
-    next_epoch: &'a mut u64,
-    granted: Vec<Granted>,
+/// The work on one lease command, with or without order.
+pub(super) struct Granting<'a> {
+    pub invisible_ms: u64,
+    pub client: ClientHash,
+    pub received_by: AttemptHash,
+    pub auto_renew: bool,
+    pub now: UnixMillis,
+    pub attempts_max: u32,
+    pub next_epoch: &'a mut u64,
+    pub granted: Vec<Granted>,
 }
 
 impl Granting<'_> {
@@ -315,28 +321,24 @@ impl Granting<'_> {
         }
     }
 
-    fn new_lease(&mut self, attempt: u32) -> Lease {
+    pub(super) fn new_lease(&mut self, attempt: u32) -> Lease {
         let epoch = DeliveryEpoch(*self.next_epoch);
         *self.next_epoch += 1;
         Lease {
-            until: self.now.saturating_add_ms(if defects::is_active(Defect::ShortenedLease) {
-                self.command.invisible_ms / 2
-            } else {
-                self.command.invisible_ms
-            }),
+            until: self.now.saturating_add_ms(self.invisible_ms),
             popped_at: self.now,
             epoch,
-            client: self.command.client,
-            received_by: AttemptHash::of(self.command.client, &self.command.attempt_id),
+            client: self.client,
+            received_by: self.received_by,
             attempt,
             renewal: 0,
-            auto_renew: self.command.auto_renew,
+            auto_renew: self.auto_renew,
             suspended: false,
             order: OrderKey(0),
         }
     }
 
-    fn grant(&mut self, queue: QueueId, offset: QueueOffset, lease: Lease) {
+    pub(super) fn grant(&mut self, queue: QueueId, offset: QueueOffset, lease: Lease) {
         self.granted.push(Granted {
             queue,
             offset,

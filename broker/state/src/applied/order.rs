@@ -19,13 +19,14 @@ use ledgermq_common::QueueId;
 use ledgermq_common::QueueOffset;
 use ledgermq_common::clock::UnixMillis;
 
+use super::leases::Granting;
 use super::lite::is_lite;
 use super::progress::Lease;
 use super::{Applied, QueueRange, Subscription};
 use crate::answer::{Granted, Refusal};
 use crate::command::{LeaseInOrder, OrderedMessage, OrderedPart};
 use crate::defects::{self, Defect};
-use crate::names::{AttemptHash, DeliveryEpoch, OrderKey};
+use crate::names::{AttemptHash, OrderKey};
 use crate::records::RecordKey;
 
 impl Applied {
@@ -38,7 +39,10 @@ impl Applied {
         let served = self.generations.served(command.consumer_group, command.topic);
         let subscription = self.subscriptions.entry(key).or_default();
         let mut granting = Granting {
-            command,
+            invisible_ms: command.invisible_ms,
+            client: command.client,
+            received_by: AttemptHash::of(command.client, &command.attempt_id),
+            auto_renew: command.auto_renew,
             now: self.scalars.now,
             attempts_max,
             next_epoch: &mut self.scalars.next_epoch,
@@ -56,24 +60,15 @@ impl Applied {
                 topic.queues.get(queue as usize).map(|&range| served.bound(queue, range))
             };
             let Some(range) = range else { continue };
-            granting.part(part, range, subscription);
+            granting.ordered_part(part, range, subscription);
             self.dirty.insert(RecordKey::Progress((command.consumer_group, command.topic, queue)));
         }
         Ok(granting.granted)
     }
 }
 
-/// The work on one command.
-struct Granting<'a> {
-    command: &'a LeaseInOrder,
-    now: UnixMillis,
-    attempts_max: u32,
-    next_epoch: &'a mut u64,
-    granted: Vec<Granted>,
-}
-
 impl Granting<'_> {
-    fn part(&mut self, part: &OrderedPart, range: QueueRange, subscription: &mut Subscription) {
+    fn ordered_part(&mut self, part: &OrderedPart, range: QueueRange, subscription: &mut Subscription) {
         let queue = part.queue;
         subscription.progress_mut(queue.get(), range.min);
         for offset in &part.pass_over {
@@ -93,13 +88,7 @@ impl Granting<'_> {
                 None => continue,
             };
             granted_here.insert(message.offset.get());
-            self.granted.push(Granted {
-                queue,
-                offset: message.offset,
-                attempt: lease.attempt,
-                epoch: lease.epoch,
-                until: lease.until,
-            });
+            self.grant(queue, message.offset, lease);
         }
     }
 
@@ -123,7 +112,7 @@ impl Granting<'_> {
             if ended.is_last(self.attempts_max) {
                 return None;
             }
-            let next = self.new_lease(ended.next_attempt(), order);
+            let next = Lease { order, ..self.new_lease(ended.next_attempt()) };
             subscription.move_lease(queue, message.offset, ended, next);
             return Some(next);
         }
@@ -131,28 +120,11 @@ impl Granting<'_> {
             return None;
         }
         progress.see(offset, offset + 1);
-        let lease = self.new_lease(1, order);
+        let lease = Lease { order, ..self.new_lease(1) };
         let before = subscription.progress_mut(queue.get(), range.min).leases.insert(offset, lease);
         assert_eq!(before, None, "an unseen message has no lease");
         subscription.index_lease(queue.get(), offset, &lease);
         Some(lease)
-    }
-
-    fn new_lease(&mut self, attempt: u32, order: OrderKey) -> Lease {
-        let epoch = DeliveryEpoch(*self.next_epoch);
-        *self.next_epoch += 1;
-        Lease {
-            until: self.now.saturating_add_ms(self.command.invisible_ms),
-            popped_at: self.now,
-            epoch,
-            client: self.command.client,
-            received_by: AttemptHash::of(self.command.client, &self.command.attempt_id),
-            attempt,
-            renewal: 0,
-            auto_renew: self.command.auto_renew,
-            suspended: false,
-            order,
-        }
     }
 }
 
