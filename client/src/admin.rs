@@ -95,20 +95,21 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-macro_rules! operation {
-    ($(#[$doc:meta])* $method:ident, $name:literal, $request:ident, $response:ident) => {
-        operation!($(#[$doc])* pub $method by $method, $name, $request, $response);
-    };
-    (
-        $(#[$doc:meta])* $visibility:vis $function:ident by $method:ident, $name:literal, $request:ident,
-        $response:ident
-    ) => {
+/// Defines a function for each row. `by` names its call, if that is not the function's name.
+macro_rules! operations {
+    (@method $function:ident) => { codec::admin::$function() };
+    (@method $function:ident $method:ident) => { codec::admin::$method() };
+    ($(
+        $(#[$doc:meta])*
+        $visibility:vis fn $function:ident $(by $method:ident)? ($request:ident) -> $response:ident, $name:literal;
+    )*) => {$(
         $(#[$doc])*
         $visibility async fn $function(&self, request: wire::$request) -> Result<wire::$response, AdminError> {
-            let outcome = self.unary(self.budget($name), codec::admin::$method(), &request, RESPONSE_BYTES_MAX);
+            let method = operations!(@method $function $($method)?);
+            let outcome = self.unary(self.budget($name), method, &request, RESPONSE_BYTES_MAX);
             outcome.await.map_err(|failure| failure.into_admin($name))
         }
-    };
+    )*};
 }
 
 mod monitoring;
@@ -128,84 +129,32 @@ impl Admin {
         ConsumerGroups(self.clone())
     }
 
-    operation!(
+    operations! {
         /// Creates a topic. It succeeds if the topic exists with the same settings.
-        create_topic,
-        "create topic",
-        CreateTopicRequest,
-        CreateTopicResponse
-    );
-    operation!(
+        pub fn create_topic(CreateTopicRequest) -> CreateTopicResponse, "create topic";
         /// Returns a topic with its queues and the progress of its consumer groups.
-        show_topic,
-        "show topic",
-        ShowTopicRequest,
-        ShowTopicResponse
-    );
-    operation!(
+        pub fn show_topic(ShowTopicRequest) -> ShowTopicResponse, "show topic";
         /// Deletes a topic with its messages.
-        delete_topic,
-        "delete topic",
-        DeleteTopicRequest,
-        DeleteTopicResponse
-    );
-    operation!(
+        pub fn delete_topic(DeleteTopicRequest) -> DeleteTopicResponse, "delete topic";
         /// Sets the read and write queue counts and the permission of a topic.
-        configure_topic,
-        "configure topic",
-        ConfigureTopicRequest,
-        TopicConfigResponse
-    );
-    operation!(
+        pub fn configure_topic(ConfigureTopicRequest) -> TopicConfigResponse, "configure topic";
         /// Returns the settings of a topic in each broker group.
-        show_topic_config,
-        "show topic config",
-        ShowTopicConfigRequest,
-        TopicConfigResponse
-    );
-    operation!(
+        pub fn show_topic_config(ShowTopicConfigRequest) -> TopicConfigResponse, "show topic config";
         /// Raises the number of queues. A FIFO topic grows by a generation.
-        update_topic,
-        "update topic",
-        UpdateTopicRequest,
-        UpdateTopicResponse
-    );
-    operation!(
+        pub fn update_topic(UpdateTopicRequest) -> UpdateTopicResponse, "update topic";
         /// Creates a consumer group, or changes the given settings.
-        set_consumer_group,
-        "set consumer group",
-        SetConsumerGroupRequest,
-        SetConsumerGroupResponse
-    );
-    operation!(
+        pub fn set_consumer_group(SetConsumerGroupRequest) -> SetConsumerGroupResponse, "set consumer group";
         /// Returns the settings and members of a consumer group.
-        show_consumer_group,
-        "show consumer group",
-        ShowConsumerGroupRequest,
-        ShowConsumerGroupResponse
-    );
-    operation!(
+        pub fn show_consumer_group(ShowConsumerGroupRequest) -> ShowConsumerGroupResponse, "show consumer group";
         /// Deletes the settings and offsets of a consumer group that has no members.
-        delete_consumer_group,
-        "delete consumer group",
-        DeleteConsumerGroupRequest,
-        DeleteConsumerGroupResponse
-    );
-    operation!(
+        pub fn delete_consumer_group(DeleteConsumerGroupRequest) -> DeleteConsumerGroupResponse,
+            "delete consumer group";
         /// Returns a page of the dead letters of a consumer group.
-        list_dead_letters,
-        "list dead letters",
-        ListDeadLettersRequest,
-        ListDeadLettersResponse
-    );
-    operation!(
+        pub fn list_dead_letters(ListDeadLettersRequest) -> ListDeadLettersResponse, "list dead letters";
         /// Delivers dead letters to their consumer group again, each at most once.
-        redrive_dead_letters,
-        "redrive dead letters",
-        RedriveDeadLettersRequest,
-        RedriveDeadLettersResponse
-    );
-    operation!(pub(self) reset_by_id by reset_offsets, "reset offsets", ResetOffsetsRequest, ResetOffsetsResponse);
+        pub fn redrive_dead_letters(RedriveDeadLettersRequest) -> RedriveDeadLettersResponse, "redrive dead letters";
+        pub(self) fn reset_by_id by reset_offsets(ResetOffsetsRequest) -> ResetOffsetsResponse, "reset offsets";
+    }
 
     /// Returns all topics by name. It reads them page by page, so their number is not limited by a message size.
     pub async fn list_topics(
@@ -276,177 +225,57 @@ impl Admin {
         self.reset_by_id(wire::ResetOffsetsRequest { reset_id, ..request }).await
     }
 
-    operation!(
+    operations! {
         /// Returns the effect that a reset would have, without changing offsets.
-        preview_reset,
-        "preview reset",
-        ResetOffsetsRequest,
-        ResetPreview
-    );
-    operation!(
+        pub fn preview_reset(ResetOffsetsRequest) -> ResetPreview, "preview reset";
         /// Returns a page of messages by id, key, position or time.
-        query_messages,
-        "query messages",
-        QueryMessagesRequest,
-        QueryMessagesResponse
-    );
-    operation!(
+        pub fn query_messages(QueryMessagesRequest) -> QueryMessagesResponse, "query messages";
         /// Explains why a consumer group has or has not consumed a message.
-        why,
-        "why",
-        WhyRequest,
-        WhyResponse
-    );
-    operation!(
+        pub fn why(WhyRequest) -> WhyResponse, "why";
         /// Returns a page of the log entries that affected a message.
-        trace_message,
-        "trace message",
-        TraceMessageRequest,
-        TraceMessageResponse
-    );
-    operation!(
+        pub fn trace_message(TraceMessageRequest) -> TraceMessageResponse, "trace message";
         /// Returns a page of the consumer groups, ordered by name.
-        list_consumer_groups,
-        "list consumer groups",
-        ListConsumerGroupsRequest,
-        ListConsumerGroupsResponse
-    );
-    operation!(
+        pub fn list_consumer_groups(ListConsumerGroupsRequest) -> ListConsumerGroupsResponse, "list consumer groups";
         /// Sets how long a topic keeps its messages.
-        set_topic_retention,
-        "set topic retention",
-        SetTopicRetentionRequest,
-        RetentionResponse
-    );
-    operation!(
+        pub fn set_topic_retention(SetTopicRetentionRequest) -> RetentionResponse, "set topic retention";
         /// Returns the retained range of each log, and what keeps its oldest data.
-        show_retention,
-        "show retention",
-        ShowRetentionRequest,
-        RetentionResponse
-    );
-    operation!(
+        pub fn show_retention(ShowRetentionRequest) -> RetentionResponse, "show retention";
         /// Returns a page of the lite topics of a parent topic, with their subscribers.
-        show_lite_topics,
-        "show lite topics",
-        ShowLiteTopicsRequest,
-        ShowLiteTopicsResponse
-    );
-    operation!(
+        pub fn show_lite_topics(ShowLiteTopicsRequest) -> ShowLiteTopicsResponse, "show lite topics";
         /// Sets when the idle lite topics of a parent topic expire.
-        set_lite_topic,
-        "set lite topic",
-        SetLiteTopicRequest,
-        SetLiteTopicResponse
-    );
-    operation!(
+        pub fn set_lite_topic(SetLiteTopicRequest) -> SetLiteTopicResponse, "set lite topic";
         /// Returns a page of the undecided transactions.
-        list_transactions,
-        "list transactions",
-        ListTransactionsRequest,
-        ListTransactionsResponse
-    );
-    operation!(
+        pub fn list_transactions(ListTransactionsRequest) -> ListTransactionsResponse, "list transactions";
         /// Returns a transaction with its half message.
-        show_transaction,
-        "show transaction",
-        ShowTransactionRequest,
-        ShowTransactionResponse
-    );
-    operation!(
+        pub fn show_transaction(ShowTransactionRequest) -> ShowTransactionResponse, "show transaction";
         /// Returns a page of the ends that were rejected as conflicting.
-        list_transaction_conflicts,
-        "list transaction conflicts",
-        ListTransactionConflictsRequest,
-        ListTransactionConflictsResponse
-    );
-    operation!(
+        pub fn list_transaction_conflicts(ListTransactionConflictsRequest) -> ListTransactionConflictsResponse,
+            "list transaction conflicts";
         /// Publishes a rolled-back message, dismisses a conflict, or resumes the checks of a transaction.
-        resolve_transaction,
-        "resolve transaction",
-        ResolveTransactionRequest,
-        ResolveTransactionResponse
-    );
-    operation!(
+        pub fn resolve_transaction(ResolveTransactionRequest) -> ResolveTransactionResponse, "resolve transaction";
         /// Commits or rolls back a transaction on behalf of its producer.
-        end_transaction,
-        "end transaction",
-        EndTransactionRequest,
-        EndTransactionResponse
-    );
-    operation!(
+        pub fn end_transaction(EndTransactionRequest) -> EndTransactionResponse, "end transaction";
         /// Returns the status of all nodes and replicas.
-        cluster_status,
-        "cluster status",
-        ClusterStatusRequest,
-        ClusterStatusResponse
-    );
-
-    operation!(
+        pub fn cluster_status(ClusterStatusRequest) -> ClusterStatusResponse, "cluster status";
         /// Makes a node the leader of a broker group. It is idempotent.
-        transfer_leadership,
-        "transfer leadership",
-        TransferLeadershipRequest,
-        TransferLeadershipResponse
-    );
-
-    operation!(
+        pub fn transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse, "transfer leadership";
         /// Removes a replica from its broker group so that it joins again. It is not idempotent.
-        rejoin_replica,
-        "rejoin replica",
-        RejoinReplicaRequest,
-        RejoinReplicaResponse
-    );
-
-    operation!(
+        pub fn rejoin_replica(RejoinReplicaRequest) -> RejoinReplicaResponse, "rejoin replica";
         /// Starts or cancels moving RocketMQ 4 clients away from a node.
-        drain_node,
-        "drain node",
-        DrainNodeRequest,
-        DrainNodeResponse
-    );
-    operation!(
+        pub fn drain_node(DrainNodeRequest) -> DrainNodeResponse, "drain node";
         /// Returns the progress of a node's drain.
-        show_drain,
-        "show drain",
-        DrainNodeRequest,
-        DrainNodeResponse
-    );
-    operation!(
+        pub fn show_drain(DrainNodeRequest) -> DrainNodeResponse, "show drain";
         /// Raises the feature level of a broker group to the newest that all its members support.
-        upgrade_group,
-        "upgrade group",
-        UpgradeGroupRequest,
-        UpgradeGroupResponse
-    );
-    operation!(
+        pub fn upgrade_group(UpgradeGroupRequest) -> UpgradeGroupResponse, "upgrade group";
         /// Starts to add a node to a broker group or to remove one. It is idempotent.
-        change_members,
-        "change members",
-        ChangeMembersRequest,
-        MembersPlan
-    );
-    operation!(
+        pub fn change_members(ChangeMembersRequest) -> MembersPlan, "change members";
         /// Returns the plan or the progress of a membership change, without starting it.
-        plan_members,
-        "change members",
-        ChangeMembersRequest,
-        MembersPlan
-    );
-    operation!(
+        pub fn plan_members(ChangeMembersRequest) -> MembersPlan, "change members";
         /// Adds a standby broker group to the cluster.
-        add_group,
-        "add group",
-        AddGroupRequest,
-        AddGroupResponse
-    );
-    operation!(
+        pub fn add_group(AddGroupRequest) -> AddGroupResponse, "add group";
         /// Adds a topic to broker groups that do not host it yet.
-        spread_topic,
-        "spread topic",
-        SpreadTopicRequest,
-        UpdateTopicResponse
-    );
+        pub fn spread_topic(SpreadTopicRequest) -> UpdateTopicResponse, "spread topic";
+    }
 
     /// Streams the part of a broker group's log that a backup lacks. The deadline applies to the start of the
     /// stream.
@@ -466,111 +295,38 @@ impl Admin {
         outcome.await.map(|(pieces, _)| pieces).map_err(|failure| failure.into_admin("backup"))
     }
 
-    operation!(
+    operations! {
         /// Creates, changes or deletes a user or its ACL rules.
-        change_user,
-        "change user",
-        ChangeUserRequest,
-        ChangeUserResponse
-    );
-    operation!(
+        pub fn change_user(ChangeUserRequest) -> ChangeUserResponse, "change user";
         /// Returns a page of the users with their ACL rules.
-        list_users,
-        "list users",
-        ListUsersRequest,
-        ListUsersResponse
-    );
-    operation!(
+        pub fn list_users(ListUsersRequest) -> ListUsersResponse, "list users";
         /// Returns whether a user may perform an action, and the rule that decides it.
-        test_acl,
-        "test acl",
-        TestAclRequest,
-        TestAclResponse
-    );
-    operation!(
+        pub fn test_acl(TestAclRequest) -> TestAclResponse, "test acl";
         /// Makes a topic store the MQTT topic names whose first level is its name.
-        bind_device_topic,
-        "bind MQTT topic",
-        BindDeviceTopicRequest,
-        DeviceBindings
-    );
-    operation!(
+        pub fn bind_device_topic(BindDeviceTopicRequest) -> DeviceBindings, "bind MQTT topic";
         /// Returns those names to the default topic.
-        unbind_device_topic,
-        "unbind MQTT topic",
-        UnbindDeviceTopicRequest,
-        DeviceBindings
-    );
-    operation!(
+        pub fn unbind_device_topic(UnbindDeviceTopicRequest) -> DeviceBindings, "unbind MQTT topic";
         /// Returns the topics that store MQTT messages.
-        list_device_bindings,
-        "list MQTT bindings",
-        ListDeviceBindingsRequest,
-        DeviceBindings
-    );
-    operation!(
+        pub fn list_device_bindings(ListDeviceBindingsRequest) -> DeviceBindings, "list MQTT bindings";
         /// Returns a page of the MQTT sessions.
-        list_device_sessions,
-        "list MQTT sessions",
-        ListDeviceSessionsRequest,
-        DeviceSessionPage
-    );
-    operation!(
+        pub fn list_device_sessions(ListDeviceSessionsRequest) -> DeviceSessionPage, "list MQTT sessions";
         /// Returns one MQTT session with its subscriptions and cursors.
-        show_device_session,
-        "show MQTT session",
-        ShowDeviceSessionRequest,
-        DeviceSession
-    );
-    operation!(
+        pub fn show_device_session(ShowDeviceSessionRequest) -> DeviceSession, "show MQTT session";
         /// Ends an MQTT session. Its connection is closed and its will is published.
-        delete_device_session,
-        "delete MQTT session",
-        DeleteDeviceSessionRequest,
-        DeleteDeviceSessionResponse
-    );
-    operation!(
+        pub fn delete_device_session(DeleteDeviceSessionRequest) -> DeleteDeviceSessionResponse, "delete MQTT session";
         /// Returns a page of the retained MQTT messages.
-        list_retained,
-        "list retained messages",
-        ListRetainedRequest,
-        RetainedPage
-    );
-    operation!(
+        pub fn list_retained(ListRetainedRequest) -> RetainedPage, "list retained messages";
         /// Removes a retained MQTT message. Fails if there is none.
-        delete_retained,
-        "delete retained message",
-        DeleteRetainedRequest,
-        DeleteRetainedResponse
-    );
-    operation!(
+        pub fn delete_retained(DeleteRetainedRequest) -> DeleteRetainedResponse, "delete retained message";
         /// Creates a quota rule, or replaces the rule with the same direction, scope and name.
-        set_quota,
-        "set quota",
-        SetQuotaRequest,
-        SetQuotaResponse
-    );
-    operation!(
+        pub fn set_quota(SetQuotaRequest) -> SetQuotaResponse, "set quota";
         /// Deletes a quota rule. Fails if it does not exist.
-        delete_quota,
-        "delete quota",
-        DeleteQuotaRequest,
-        DeleteQuotaResponse
-    );
-    operation!(
+        pub fn delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse, "delete quota";
         /// Returns all quota rules with their current usage.
-        list_quotas,
-        "list quotas",
-        ListQuotasRequest,
-        ListQuotasResponse
-    );
-    operation!(
+        pub fn list_quotas(ListQuotasRequest) -> ListQuotasResponse, "list quotas";
         /// Returns a page of the audit log, newest first.
-        list_audit,
-        "list audit",
-        ListAuditRequest,
-        ListAuditResponse
-    );
+        pub fn list_audit(ListAuditRequest) -> ListAuditResponse, "list audit";
+    }
 
     /// Returns the status of the node that responds within `within`. Use a client with one access point to
     /// choose the node.

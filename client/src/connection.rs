@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
+use tokio_util::either::Either;
 
 use crate::access_point::{ACCESS_POINTS_MAX, AccessPoint, AccessPoints};
 use crate::error::{TlsSetupError, UnreachableAccessPoint};
@@ -267,14 +267,14 @@ impl Connections {
         // A request is one small write; waiting to fill a packet would cost a round trip.
         tcp.set_nodelay(true).map_err(|error| error.to_string())?;
         let Some(config) = &self.tls else {
-            return handshake(tcp, "http", address, &self.monitor).await;
+            return handshake(Either::Left(tcp), "http", address, &self.monitor).await;
         };
         let name = ServerName::try_from(address.host.clone()).map_err(|error| error.to_string())?;
         let stream = tokio_rustls::TlsConnector::from(config.clone())
             .connect(name, tcp)
             .await
             .map_err(|error| format!("TLS handshake: {error}"))?;
-        handshake(stream, "https", address, &self.monitor).await
+        handshake(Either::Right(Box::new(stream)), "https", address, &self.monitor).await
     }
 }
 
@@ -295,15 +295,13 @@ impl Lane {
     }
 }
 
-async fn handshake<S>(
-    stream: S,
+/// Takes one stream type, so that HTTP/2 is compiled once.
+async fn handshake(
+    stream: Either<TcpStream, Box<tokio_rustls::client::TlsStream<TcpStream>>>,
     scheme: &str,
     address: &AccessPoint,
     monitor: &Arc<Monitor>,
-) -> Result<LiveConnection, String>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+) -> Result<LiveConnection, String> {
     let origin = http::Uri::builder()
         .scheme(scheme)
         .authority(address.to_string())

@@ -7,102 +7,35 @@ use super::{Admin, RESPONSE_BYTES_MAX};
 use crate::error::AdminError;
 
 impl Admin {
-    operation!(
+    operations! {
         /// Checks the health of the cluster, and returns a verdict with its reasons and remedies.
-        check_health,
-        "check health",
-        CheckHealthRequest,
-        HealthReport
-    );
-    operation!(
+        pub fn check_health(CheckHealthRequest) -> HealthReport, "check health";
         /// Returns the rates and the lag of the last 15 minutes, for the cluster, a topic or a consumer group.
-        show_history,
-        "show history",
-        ShowHistoryRequest,
-        History
-    );
-    operation!(
+        pub fn show_history(ShowHistoryRequest) -> History, "show history";
         /// Searches the topics, and returns a page of them with their sizes, rates and lag.
-        list_topic_stats,
-        "list topic stats",
-        ListTopicStatsRequest,
-        TopicStatsPage
-    );
-    operation!(
+        pub fn list_topic_stats(ListTopicStatsRequest) -> TopicStatsPage, "list topic stats";
         /// Searches the consumer groups, and returns a page of them with their lag, members and dead letters.
-        list_consumer_group_stats,
-        "list consumer group stats",
-        ListConsumerGroupStatsRequest,
-        ConsumerGroupStatsPage
-    );
-    operation!(
+        pub fn list_consumer_group_stats(ListConsumerGroupStatsRequest) -> ConsumerGroupStatsPage,
+            "list consumer group stats";
         /// Returns a page of the consumer groups of Kafka clients.
-        list_partition_groups,
-        "list Kafka groups",
-        ListPartitionGroupsRequest,
-        PartitionGroupPage
-    );
-    operation!(
+        pub fn list_partition_groups(ListPartitionGroupsRequest) -> PartitionGroupPage, "list Kafka groups";
         /// Returns a consumer group of Kafka clients with its members, their partitions and its committed offsets.
-        show_partition_group,
-        "show Kafka group",
-        ShowPartitionGroupRequest,
-        PartitionGroup
-    );
-    operation!(
+        pub fn show_partition_group(ShowPartitionGroupRequest) -> PartitionGroup, "show Kafka group";
         /// Returns the lag of one consumer group in each topic, or in each queue of one topic.
-        show_consumer_lag,
-        "show consumer lag",
-        ShowConsumerLagRequest,
-        ConsumerLag
-    );
-    operation!(
+        pub fn show_consumer_lag(ShowConsumerLagRequest) -> ConsumerLag, "show consumer lag";
         /// Returns the work that waits for a consumer group in a topic. Fails unless every broker group responds.
-        show_backlog,
-        "show backlog",
-        ShowBacklogRequest,
-        Backlog
-    );
-    operation!(
+        pub fn show_backlog(ShowBacklogRequest) -> Backlog, "show backlog";
         /// Returns a page of the delayed messages that are not due yet, the earliest first.
-        list_timers,
-        "list timers",
-        ListTimersRequest,
-        TimerPage
-    );
-    operation!(
+        pub fn list_timers(ListTimersRequest) -> TimerPage, "list timers";
         /// Returns the newest messages of a topic without consuming them.
-        list_newest_messages,
-        "list newest messages",
-        ListNewestMessagesRequest,
-        NewestMessages
-    );
-    operation!(
+        pub fn list_newest_messages(ListNewestMessagesRequest) -> NewestMessages, "list newest messages";
         /// Explains with a stable code why a consumer group has or has not consumed a message.
-        explain_message,
-        "explain message",
-        WhyRequest,
-        ExplainMessageResponse
-    );
-    operation!(
+        pub fn explain_message(WhyRequest) -> ExplainMessageResponse, "explain message";
         /// Returns a page of the log entries that affected a message, each with a stable code.
-        show_timeline,
-        "show timeline",
-        TraceMessageRequest,
-        Timeline
-    );
-    operation!(
+        pub fn show_timeline(TraceMessageRequest) -> Timeline, "show timeline";
         /// Returns a page of the clients that are connected to the brokers, in any protocol.
-        list_clients,
-        "list clients",
-        ListClientsRequest,
-        ClientPage
-    );
-    operation!(
+        pub fn list_clients(ListClientsRequest) -> ClientPage, "list clients";
         /// Returns the user of this client and the operations that it may perform.
-        show_permissions,
-        "show permissions",
-        ShowPermissionsRequest,
-        Permissions
-    );
+        pub fn show_permissions(ShowPermissionsRequest) -> Permissions, "show permissions";
+    }
 }
