@@ -6,32 +6,22 @@
 //! | `/readyz` | 200 when every group of the cluster has registered and users can authenticate; else 503 with the reasons as JSON |
 //! | `/metrics` | Prometheus text |
 
-use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 
+use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::{Json, Router};
 use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_listener::ServedCertificate;
-use ledgermq_peers::{Family, PeerTls};
-use serde::Serialize;
+use ledgermq_monitoring::{Exposition, metrics};
+use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
-use tracing::warn;
 
 use crate::registry::Registry;
-
-#[derive(Debug, Serialize)]
-struct Readiness {
-    ready: bool,
-    reasons: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-}
 
 /// What this port tells about.
 #[derive(Clone)]
@@ -48,14 +38,9 @@ pub(crate) async fn serve(
     shown: Shown,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) {
-    let router = Router::new()
-        .route("/livez", get(async || "alive\n"))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics))
-        .with_state(shown);
-    if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stopped).await {
-        warn!(%error, "the HTTP listener stopped");
-    }
+    let router =
+        Router::new().route("/readyz", get(readyz)).route("/metrics", get(metrics)).with_state(shown);
+    ledgermq_monitoring::serve(listener, router, Box::pin(stopped)).await;
 }
 
 async fn readyz(State(shown): State<Shown>) -> impl IntoResponse {
@@ -69,72 +54,21 @@ async fn readyz(State(shown): State<Shown>) -> impl IntoResponse {
             unauthenticated.join(", ")
         ));
     }
-    let ready = reasons.is_empty();
-    let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(Readiness { ready, reasons, warnings }))
+    ledgermq_monitoring::readiness(reasons, warnings)
 }
 
 async fn metrics(State(shown): State<Shown>) -> impl IntoResponse {
-    let mut text = exposition(&shown.registry);
-    expose(shown.peer_tls.families().into_iter().chain([shown.certificate.expiry_metric()]), &mut text);
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
-}
-
-fn expose(families: impl Iterator<Item = Family>, text: &mut String) {
-    for family in families {
-        let (name, kind) = (family.name, if family.is_counter { "counter" } else { "gauge" });
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "# HELP {name} {}\n# TYPE {name} {kind}", family.help);
-        for (label, value) in family.samples {
-            let _ = match label {
-                Some((label, of)) => writeln!(text, "{name}{{{label}=\"{of}\"}} {value}"),
-                None => writeln!(text, "{name} {value}"),
-            };
-        }
-    }
-}
-
-fn exposition(registry: &Registry) -> String {
-    let (groups, topics) = registry.counts();
-    let counters = &registry.counters;
-    let mut text = String::new();
-    for (name, kind, help, value) in [
-        ("rocketmq_proxy_up", "gauge", "1 while the process is running.", 1),
-        ("ledgermq_nameserver_groups", "gauge", "Number of registered broker groups.", groups as u64),
-        (
-            "ledgermq_nameserver_topics",
-            "gauge",
-            "Number of topics in the registered broker groups.",
-            topics as u64,
-        ),
-        (
-            "ledgermq_nameserver_cluster_known",
-            "gauge",
-            "1 when every broker group of the cluster has registered.",
-            u64::from(registry.missing().is_empty()),
-        ),
-        (
-            "ledgermq_nameserver_registrations_accepted_total",
-            "counter",
-            "Registrations accepted.",
-            counters.accepted.load(Ordering::Relaxed),
-        ),
-        (
-            "ledgermq_nameserver_registrations_refused_total",
-            "counter",
-            "Registrations rejected because they came from a deposed leader or another cluster, or were not \
-             authenticated.",
-            counters.refused.load(Ordering::Relaxed),
-        ),
-        (
-            "ledgermq_nameserver_registrations_expired_total",
-            "counter",
-            "Registrations that expired because they were not renewed.",
-            counters.expired.load(Ordering::Relaxed),
-        ),
-    ] {
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
-    }
-    text
+    let (groups, topics) = shown.registry.counts();
+    let counters = &shown.registry.counters;
+    let mut out = Exposition::default();
+    out.value(metrics::rocketmq_proxy_up, 1);
+    out.value(metrics::ledgermq_nameserver_groups, groups);
+    out.value(metrics::ledgermq_nameserver_topics, topics);
+    out.value(metrics::ledgermq_nameserver_cluster_known, u8::from(shown.registry.missing().is_empty()));
+    out.value(metrics::ledgermq_nameserver_registrations_accepted_total, counters.accepted.load(Relaxed));
+    out.value(metrics::ledgermq_nameserver_registrations_refused_total, counters.refused.load(Relaxed));
+    out.value(metrics::ledgermq_nameserver_registrations_expired_total, counters.expired.load(Relaxed));
+    shown.peer_tls.expose(&mut out);
+    out.optional(metrics::ledgermq_client_certificate_expires_seconds, shown.certificate.expires_s());
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], out.into_text())
 }

@@ -31,6 +31,7 @@ mod demo;
 mod dev;
 mod doctor;
 mod export;
+#[cfg(feature = "chaos")]
 mod faultfs;
 mod gateway;
 mod health;
@@ -53,6 +54,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{ArgMatches, Parser, Subcommand};
 use ledgermq_common::time_args;
+#[cfg(feature = "chaos")]
 use ledgermq_harness as chaos;
 
 use crate::logging::LoggingArgs;
@@ -93,9 +95,11 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Inject faults into a cluster under load and check the recorded history.
     #[command(subcommand)]
+    #[cfg(feature = "chaos")]
     Chaos(chaos::ChaosCommand),
     /// Mount a fault-injecting file system for a node of a test cluster.
     #[command(hide = true)]
+    #[cfg(feature = "chaos")]
     Faultfs(faultfs::FaultfsArgs),
     /// Manage topics, consumer groups, dead letters, users and the cluster; query messages.
     Admin(admin::AdminArgs),
@@ -135,6 +139,7 @@ impl Cli {
             // The Raft engine reports every retry as a warning; what matters of it we report ourselves.
             Command::Broker(_) | Command::Nameserver(_) | Command::Gateway(_) => "info,openraft=error",
             // Requests that a power cut leaves without an answer are what it is for.
+            #[cfg(feature = "chaos")]
             Command::Faultfs(_) => "warn,fuser=off",
             _ => "warn",
         }
@@ -152,9 +157,11 @@ impl Cli {
             Command::Config(command) => config::run(&command),
             Command::Dev(arguments) => block_on(dev::run(arguments)),
             Command::Demo(arguments) => block_on(demo::run(arguments)),
+            #[cfg(feature = "chaos")]
             Command::Chaos(command) => {
-                block_on_beside_one_thread(chaos::run(command, Box::pin(asked_to_stop())))
+                block_on_with_workers(1, chaos::run(command, Box::pin(asked_to_stop())))
             }
+            #[cfg(feature = "chaos")]
             Command::Faultfs(arguments) => faultfs::run(&arguments),
             Command::Admin(arguments) => block_on(admin::run(arguments)),
             Command::ImportConfig(arguments) => block_on(import_config::run(arguments)),
@@ -183,11 +190,13 @@ fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
         .block_on(work)
 }
 
-/// Likewise, with a thread of its own for all that is spawned: what this one waits for (a disk, a
-/// command) does not hold the spawned load up, which would look like an outage.
-fn block_on_beside_one_thread<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+/// Likewise, with worker threads for spawned tasks, which continue while `work` blocks on a disk or a command.
+fn block_on_with_workers<T>(
+    workers: usize,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
+        .worker_threads(workers)
         .enable_all()
         .build()
         .context("cannot start the async runtime")?

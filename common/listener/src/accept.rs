@@ -378,7 +378,7 @@ async fn handshake(
     let (transport, is_node) = if is_tls {
         handshake_tls(tcp, peer_addr, &security).await?
     } else if security.plaintext_allowed {
-        (Transport::Plain(tcp), false)
+        (Transport::Left(tcp), false)
     } else {
         if let Some(nodes) = security.nodes.filter(|_| security.is_for_nodes) {
             nodes.refused_plaintext(peer_addr);
@@ -401,12 +401,12 @@ async fn handshake_tls(
     let nodes = security.nodes.as_ref().filter(|_| security.is_for_nodes || hello.offers(NODES_PROTOCOL));
     let Some(nodes) = nodes else {
         let acceptor = security.acceptor.as_ref().ok_or(HandshakeError::TlsDisabled)?;
-        return Ok((Transport::Tls(Box::new(hello.accept(acceptor, tcp).await?)), false));
+        return Ok((Transport::Right(Box::new(hello.accept(acceptor, tcp).await?)), false));
     };
     let acceptor = nodes.acceptor().ok_or(HandshakeError::TlsDisabled)?;
     let mut tls = hello.accept(&acceptor, tcp).await.inspect_err(|error| nodes.refused(peer_addr, error))?;
     nodes.welcome(&mut tls).await?;
-    Ok((Transport::Tls(Box::new(tls)), true))
+    Ok((Transport::Right(Box::new(tls)), true))
 }
 
 async fn watch_certificate(certificate: Option<Arc<LiveCertificate>>, interval: Duration) {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_peers::Family;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
@@ -19,15 +18,9 @@ const END_OF_TIME: Duration = Duration::from_secs(253_402_300_800);
 pub struct ServedCertificate(pub(crate) Option<Arc<LiveCertificate>>);
 
 impl ServedCertificate {
-    /// Has no sample where TLS is disabled.
-    pub fn expiry_metric(&self) -> Family {
-        let expires = self.0.as_ref().and_then(|certificate| certificate.expires());
-        Family {
-            name: "ledgermq_client_certificate_expires_seconds",
-            is_counter: false,
-            help: "Expiry time of the client port's certificate chain, in Unix seconds.",
-            samples: expires.map(|at| (None, at.as_secs())).into_iter().collect(),
-        }
+    /// The expiry time in Unix seconds, or `None` if TLS is disabled.
+    pub fn expires_s(&self) -> Option<u64> {
+        Some(self.0.as_ref()?.expires()?.as_secs())
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use ledgermq_monitoring::{Exposition, metrics};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -27,16 +28,6 @@ pub(crate) struct Figures {
     /// The files changed and could not be used.
     pub(crate) is_stale: AtomicBool,
     said: Mutex<HashMap<(String, Reason), Instant>>,
-}
-
-/// One metric, for whoever writes them down.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Family {
-    pub name: &'static str,
-    pub is_counter: bool,
-    pub help: &'static str,
-    /// With its label, where it has one.
-    pub samples: Vec<(Option<(&'static str, &'static str)>, u64)>,
 }
 
 impl Figures {
@@ -70,39 +61,14 @@ impl Figures {
     }
 
     /// `expires_s` is `None` where nodes speak plaintext.
-    pub(crate) fn families(&self, expires_s: Option<u64>) -> Vec<Family> {
-        let [plaintext, tls] = self.open();
+    pub(crate) fn expose(&self, expires_s: Option<u64>, out: &mut Exposition) {
+        out.by_label(metrics::ledgermq_peer_connections, ["plaintext", "tls"].into_iter().zip(self.open()));
         let failed = Reason::ALL.iter().zip(&self.failed);
+        let failed = failed.map(|(reason, count)| (reason.label(), count.load(Ordering::Relaxed)));
+        out.by_label(metrics::ledgermq_peer_handshakes_failed_total, failed);
+        out.optional(metrics::ledgermq_peer_certificate_expires_seconds, expires_s);
         let stale = u64::from(self.is_stale.load(Ordering::Relaxed));
-        vec![
-            Family {
-                name: "ledgermq_peer_connections",
-                is_counter: false,
-                help: "Connections that this node has opened to other nodes.",
-                samples: vec![(Some(("security", "plaintext")), plaintext), (Some(("security", "tls")), tls)],
-            },
-            Family {
-                name: "ledgermq_peer_handshakes_failed_total",
-                is_counter: true,
-                help: "Failed TLS handshakes between this node and other nodes.",
-                samples: failed
-                    .map(|(reason, count)| (Some(("reason", reason.label())), count.load(Ordering::Relaxed)))
-                    .collect(),
-            },
-            Family {
-                name: "ledgermq_peer_certificate_expires_seconds",
-                is_counter: false,
-                help: "Expiry time of this node's peer certificate, in Unix seconds.",
-                samples: expires_s.map(|at| (None, at)).into_iter().collect(),
-            },
-            Family {
-                name: "ledgermq_peer_certificate_stale",
-                is_counter: false,
-                help: "1 while changed peer_tls files cannot be loaded and the previous credentials remain in \
-                       use.",
-                samples: expires_s.map(|_| (None, stale)).into_iter().collect(),
-            },
-        ]
+        out.optional(metrics::ledgermq_peer_certificate_stale, expires_s.map(|_| stale));
     }
 }
 

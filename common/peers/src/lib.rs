@@ -49,7 +49,6 @@ pub mod settings;
 mod tls;
 
 pub use connect::{ByteStream, Connect, TcpConnect};
-pub use figures::Family;
 pub use identity::PeerTlsError;
 pub use rejections::Rejections;
 pub use settings::{InvalidSetting, PeerTlsMode, PeerTlsSection};

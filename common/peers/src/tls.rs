@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
+use ledgermq_monitoring::Exposition;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -17,7 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 use tracing::{info, warn};
 
 use crate::connect::{ByteStream, Connect, dial};
-use crate::figures::{Counted, Family, Figures};
+use crate::figures::{Counted, Figures};
 use crate::files::{Look, watch};
 use crate::identity::{Identity, PeerTlsError};
 use crate::refusal::{self, Reason};
@@ -141,8 +142,8 @@ impl PeerTls {
         }
     }
 
-    pub fn families(&self) -> Vec<Family> {
-        self.figures.families(self.expires_s())
+    pub fn expose(&self, out: &mut Exposition) {
+        self.figures.expose(self.expires_s(), out);
     }
 
     pub fn standing(&self) -> Standing {

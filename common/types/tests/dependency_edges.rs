@@ -8,284 +8,61 @@ fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace root").to_path_buf()
 }
 
-/// The allowed edges between our own crates, dev-dependencies left out.
-fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
-    BTreeMap::from([
-        ("ledgermq-common", &[] as &[&str]),
-        ("ledgermq-access", &[]),
-        ("ledgermq-peers", &["ledgermq-common"]),
-        ("ledgermq-proto", &[]),
-        ("ledgermq-filter", &[]),
-        ("ledgermq-remoting", &[]),
-        ("ledgermq-records", &["ledgermq-common"]),
-        ("ledgermq-kafka", &[]),
-        ("ledgermq-mqtt", &["ledgermq-common"]),
-        ("ledgermq-mqtt-front", &["ledgermq-common", "ledgermq-listener", "ledgermq-edge", "ledgermq-mqtt"]),
-        ("ledgermq-raft-store", &["ledgermq-common", "ledgermq-peers", "ledgermq-proto"]),
-        (
-            "ledgermq-state",
-            &["ledgermq-access", "ledgermq-common", "ledgermq-raft-store", "ledgermq-records"],
-        ),
-        ("ledgermq-listener", &["ledgermq-common", "ledgermq-peers"]),
-        (
-            "ledgermq-edge",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-peers",
-                "ledgermq-proto",
-                "ledgermq-filter",
-                "ledgermq-records",
-            ],
-        ),
-        ("ledgermq-admin", &["ledgermq-access", "ledgermq-common", "ledgermq-proto", "ledgermq-edge"]),
-        (
-            "ledgermq-grpc",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-            ],
-        ),
-        (
-            "ledgermq-remoting-front",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-                "ledgermq-remoting",
-            ],
-        ),
-        (
-            "ledgermq-kafka-front",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-                "ledgermq-kafka",
-                "ledgermq-records",
-            ],
-        ),
-        (
-            "ledgermq-broker-config",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-peers",
-                "ledgermq-state",
-                "ledgermq-edge",
-                "ledgermq-grpc",
-            ],
-        ),
-        (
-            "ledgermq-broker",
-            &[
-                "ledgermq-broker-config",
-                "ledgermq-backup",
-                "ledgermq-records",
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-peers",
-                "ledgermq-proto",
-                "ledgermq-filter",
-                "ledgermq-raft-store",
-                "ledgermq-state",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-                "ledgermq-grpc",
-                "ledgermq-http",
-                "ledgermq-keda",
-                "ledgermq-console",
-                "ledgermq-kafka-front",
-                "ledgermq-mqtt-front",
-                "ledgermq-remoting",
-                "ledgermq-remoting-front",
-            ],
-        ),
-        (
-            "ledgermq-nameserver",
-            &[
-                "ledgermq-common",
-                "ledgermq-peers",
-                "ledgermq-proto",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-                "ledgermq-grpc",
-                "ledgermq-keda",
-                "ledgermq-remoting-front",
-            ],
-        ),
-        ("ledgermq-gateway", &["ledgermq-peers", "ledgermq-listener", "ledgermq-remoting"]),
-        ("ledgermq-client", &["ledgermq-access", "ledgermq-common", "ledgermq-proto"]),
-        ("ledgermq-remoting-client", &["ledgermq-access", "ledgermq-remoting"]),
-        (
-            "ledgermq-migration",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-remoting",
-                "ledgermq-remoting-client",
-            ],
-        ),
-        (
-            "ledgermq-http",
-            &[
-                "ledgermq-filter",
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-            ],
-        ),
-        (
-            "ledgermq-keda",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-listener",
-                "ledgermq-edge",
-                "ledgermq-admin",
-            ],
-        ),
-        (
-            "ledgermq-console",
-            &[
-                "ledgermq-access",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-edge",
-                "ledgermq-admin",
-                "ledgermq-http",
-            ],
-        ),
-        ("ledgermq-testing", &["ledgermq-common", "ledgermq-client", "ledgermq-broker"]),
-        ("ledgermq-postgres", &["ledgermq-client"]),
-        ("ledgermq-bank", &["ledgermq-client", "ledgermq-postgres"]),
-        ("ledgermq-backup", &["ledgermq-proto"]),
-        ("ledgermq-checkers", &[]),
-        ("ledgermq-faultfs", &[]),
-        ("ledgermq-faultnet", &[]),
-        ("ledgermq-clockskew", &[]),
-        (
-            "ledgermq-cluster",
-            &[
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-client",
-                "ledgermq-broker-config",
-                "ledgermq-nameserver",
-                "ledgermq-faultfs",
-                "ledgermq-faultnet",
-            ],
-        ),
-        (
-            "ledgermq-harness",
-            &[
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-client",
-                "ledgermq-raft-store",
-                "ledgermq-bench",
-                "ledgermq-checkers",
-                "ledgermq-cluster",
-                "ledgermq-faultfs",
-                "ledgermq-faultnet",
-                "ledgermq-mqtt",
-                "ledgermq-kafka",
-                "ledgermq-records",
-                "ledgermq-remoting",
-                "ledgermq-remoting-client",
-            ],
-        ),
-        (
-            "ledgermq-bench",
-            &[
-                "ledgermq-mqtt",
-                "ledgermq-common",
-                "ledgermq-client",
-                "ledgermq-proto",
-                "ledgermq-records",
-                "ledgermq-remoting",
-                "ledgermq-remoting-client",
-            ],
-        ),
-        (
-            "ledgermq",
-            &[
-                "ledgermq-admin",
-                "ledgermq-backup",
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-client",
-                "ledgermq-broker",
-                "ledgermq-nameserver",
-                "ledgermq-gateway",
-                "ledgermq-bench",
-                "ledgermq-cluster",
-                "ledgermq-faultfs",
-                "ledgermq-harness",
-                "ledgermq-migration",
-                "ledgermq-remoting-client",
-            ],
-        ),
-        (
-            "ledgermq-sim",
-            &[
-                "ledgermq-common",
-                "ledgermq-peers",
-                "ledgermq-proto",
-                "ledgermq-raft-store",
-                "ledgermq-records",
-                "ledgermq-state",
-                "ledgermq-edge",
-                "ledgermq-broker",
-            ],
-        ),
-        (
-            "ledgermq-fuzz",
-            &[
-                "ledgermq-common",
-                "ledgermq-proto",
-                "ledgermq-filter",
-                "ledgermq-raft-store",
-                "ledgermq-remoting",
-                "ledgermq-kafka",
-                "ledgermq-mqtt",
-                "ledgermq-records",
-                "ledgermq-state",
-                "ledgermq-edge",
-                "ledgermq-grpc",
-                "ledgermq-http",
-                "ledgermq-broker-config",
-                "ledgermq-nameserver",
-            ],
-        ),
-        (
-            "ledgermq-jepsen-tests",
-            &[
-                "ledgermq-common",
-                "ledgermq-client",
-                "ledgermq-checkers",
-                "ledgermq-cluster",
-                "ledgermq-harness",
-            ],
-        ),
-    ])
+/// Each crate with the crates that it may depend on, without the prefix `ledgermq-`.
+const ALLOWED: &str = "
+    common: ;
+    access: ;
+    monitoring: ;
+    peers: common monitoring;
+    proto: ;
+    filter: ;
+    remoting: ;
+    records: common;
+    kafka: ;
+    mqtt: common;
+    mqtt-front: common listener edge mqtt;
+    raft-store: common peers proto;
+    state: access common raft-store records;
+    listener: common peers;
+    edge: access common peers proto filter records;
+    admin: access common proto edge;
+    grpc: access common proto listener edge admin;
+    remoting-front: access common proto listener edge admin remoting;
+    kafka-front: access common proto listener edge admin kafka records;
+    broker-config: access common peers state edge grpc;
+    broker: broker-config backup records access common peers proto filter raft-store state listener edge admin grpc
+        http keda console kafka-front mqtt-front remoting remoting-front monitoring;
+    nameserver: common peers proto listener edge admin grpc keda remoting-front monitoring;
+    gateway: peers listener remoting monitoring;
+    client: access common proto;
+    remoting-client: access remoting;
+    migration: access common proto remoting remoting-client;
+    http: filter access common proto listener edge admin;
+    keda: access common proto listener edge admin;
+    console: access common proto edge admin http;
+    testing: common client broker;
+    postgres: client;
+    bank: client postgres;
+    backup: proto;
+    checkers: ;
+    faultfs: ;
+    faultnet: ;
+    clockskew: ;
+    cluster: common proto client broker-config nameserver faultfs faultnet;
+    harness: common proto client raft-store bench checkers cluster faultfs faultnet mqtt kafka records remoting
+        remoting-client;
+    bench: mqtt common client proto records remoting remoting-client;
+    ledgermq: admin backup common proto client broker nameserver gateway bench cluster faultfs harness migration
+        remoting-client;
+    sim: common peers proto raft-store records state edge broker;
+    fuzz: common proto filter raft-store remoting kafka mqtt records state edge grpc http broker-config nameserver;
+    jepsen-tests: common client checkers cluster harness;
+";
+
+fn allowed() -> BTreeMap<String, Vec<String>> {
+    let package = |name: &str| if name == "ledgermq" { name.to_owned() } else { format!("ledgermq-{name}") };
+    let rows = ALLOWED.split(';').filter_map(|row| row.trim().split_once(':'));
+    rows.map(|(name, may)| (package(name), may.split_whitespace().map(package).collect())).collect()
 }
 
 fn member_folders() -> Vec<PathBuf> {
@@ -320,7 +97,7 @@ fn dependencies(manifest: &toml::Table) -> BTreeSet<String> {
 #[test]
 fn every_crate_on_the_map_is_a_listed_member() {
     let members = manifests();
-    let missing: Vec<_> = allowed().into_keys().filter(|name| !members.contains_key(*name)).collect();
+    let missing: Vec<_> = allowed().into_keys().filter(|name| !members.contains_key(name)).collect();
     assert!(missing.is_empty(), "add these crates to `members` in Cargo.toml: {missing:?}");
 }
 
@@ -335,7 +112,7 @@ fn crates_depend_only_along_the_map() {
         };
         for dependency in dependencies(&manifest) {
             let ours = dependency == "ledgermq" || dependency.starts_with("ledgermq-");
-            if ours && !may.contains(&dependency.as_str()) {
+            if ours && !may.contains(&dependency) {
                 offences.push(format!("{name} -> {dependency}"));
             }
             if dependency.starts_with("openraft") && name != "ledgermq-raft-store" {
@@ -344,6 +121,18 @@ fn crates_depend_only_along_the_map() {
         }
     }
     assert!(offences.is_empty(), "edges that ARCHITECTURE.md does not have: {offences:#?}");
+}
+
+#[test]
+fn the_product_builds_without_fault_injection() {
+    for (name, manifest) in
+        manifests().iter().filter(|(name, _)| ["ledgermq", "ledgermq-cluster"].contains(&name.as_str()))
+    {
+        for tool in ["ledgermq-harness", "ledgermq-faultfs", "ledgermq-faultnet"] {
+            let dependency = manifest["dependencies"].get(tool);
+            assert!(dependency.is_none_or(|it| it.get("optional").is_some()), "{name} requires {tool}");
+        }
+    }
 }
 
 /// Apply waits for nobody and draws no numbers, or replicas would differ.

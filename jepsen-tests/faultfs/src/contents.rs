@@ -76,10 +76,6 @@ impl Contents {
         self.len() == 0
     }
 
-    pub fn durable_len(&self) -> u64 {
-        self.durable_len
-    }
-
     pub fn unsynced_bytes(&self) -> u64 {
         self.unsynced.len() as u64 * SECTOR_BYTES as u64
     }

@@ -187,9 +187,6 @@ pub mod response {
     pub const SERVICE_NOT_AVAILABLE: i32 = 14;
     pub const NO_PERMISSION: i32 = 16;
     pub const TOPIC_NOT_EXIST: i32 = 17;
-    pub const NO_BUYER_ID: i32 = 204;
-    pub const NOT_IN_CURRENT_UNIT: i32 = 205;
-    pub const GO_AWAY: i32 = 1500;
 
     // The user gets an error.
     pub const REQUEST_CODE_NOT_SUPPORTED: i32 = 3;
@@ -197,7 +194,6 @@ pub mod response {
     /// From RocketMQ 5 on.
     pub const INVALID_PARAMETER: i32 = 29;
     pub const FLOW_CONTROL: i32 = 215;
-    pub const ILLEGAL_OPERATION: i32 = 604;
 
     // Answers to pulls, offsets and questions about groups.
     pub const PULL_NOT_FOUND: i32 = 19;

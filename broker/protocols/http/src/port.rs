@@ -48,19 +48,17 @@ const LINGER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 impl Web {
     /// Serves the API, and `pages` at all other paths, until `incoming` ends. Returns when the requests in flight have
     /// their responses.
-    pub fn serve(self, mut incoming: Incoming, pages: Router) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let site = Arc::new(Site::new(self, pages));
-            let (connections, leaving) = (TaskTracker::new(), CancellationToken::new());
-            // Also if this future is dropped.
-            let leaves = leaving.clone().drop_guard();
-            while let Some(Ok(stream)) = incoming.next().await {
-                connections.spawn(serve_connection(Arc::clone(&site), stream, leaving.child_token()));
-            }
-            drop(leaves);
-            connections.close();
-            connections.wait().await;
-        })
+    pub async fn serve(self, mut incoming: Incoming, pages: Router) {
+        let site = Arc::new(Site::new(self, pages));
+        let (connections, leaving) = (TaskTracker::new(), CancellationToken::new());
+        // Also if this future is dropped.
+        let leaves = leaving.clone().drop_guard();
+        while let Some(Ok(stream)) = incoming.next().await {
+            connections.spawn(serve_connection(Arc::clone(&site), stream, leaving.child_token()));
+        }
+        drop(leaves);
+        connections.close();
+        connections.wait().await;
     }
 }
 

@@ -65,8 +65,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(problems.into_iter().map(finding));
     }
     findings.extend(node.open_to_everybody().map(|_| of_node(Problem::OpenToEverybody)));
-    let client =
-        node.certificate().expiry_metric().samples.first().map(|(_, at_s)| at_s.saturating_mul(1000));
+    let client = node.certificate().expires_s().map(|at_s| at_s.saturating_mul(1000));
     let peer = node.peer_tls().standing().expires.map(|at| at.get());
     for (port, expires_ms) in [("client", client), ("peer", peer)] {
         let left_ms = expires_ms.map(|at_ms| at_ms.saturating_sub(node.clock().now().get()));

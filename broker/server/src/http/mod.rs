@@ -17,14 +17,12 @@ mod quotas;
 use std::future::Future;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use ledgermq_common::GroupId;
-use serde::Serialize;
 use tokio::net::TcpListener;
 
 use crate::process::Node;
@@ -34,15 +32,6 @@ use crate::process::stalls::Index;
 /// old routes, and a leader made of it would have to catch up first.
 const APPLY_BACKLOG_ENTRIES_MAX: u64 = 10_000;
 
-#[derive(Debug, Serialize)]
-struct Readiness {
-    ready: bool,
-    reasons: Vec<String>,
-    /// It serves all the same.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-}
-
 /// Serves until `stopped` resolves.
 pub async fn serve(
     listener: TcpListener,
@@ -50,18 +39,11 @@ pub async fn serve(
     stopped: impl Future<Output = ()> + Send + 'static,
 ) {
     let router = Router::new()
-        .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/readyz/consumers", get(readyz_for_consumers))
         .route("/metrics", get(metrics))
         .with_state(node);
-    if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stopped).await {
-        tracing::warn!(%error, "the HTTP listener stopped");
-    }
-}
-
-async fn livez() -> &'static str {
-    "alive\n"
+    ledgermq_monitoring::serve(listener, router, Box::pin(stopped)).await;
 }
 
 async fn readyz(State(node): State<Arc<Node>>) -> impl IntoResponse {
@@ -93,14 +75,12 @@ fn answer(node: &Node, mut reasons: Vec<String>) -> impl IntoResponse + use<> {
         let texts = if is_reason { &mut reasons } else { &mut stall_warnings };
         texts.push(format!("group {name}: {subject} is behind and has not advanced for {seconds} s"));
     }
-    let ready = reasons.is_empty();
-    let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let incomplete = node.incomplete_groups().into_iter();
     let incomplete =
         incomplete.map(|(name, why)| format!("the replica of group {name} cannot be copied: {why}"));
     let warnings = node.open_to_everybody().into_iter().chain(access.warnings).chain(incomplete);
     let warnings = warnings.chain(history_warnings(node)).chain(stall_warnings).collect();
-    (status, Json(Readiness { ready, reasons, warnings }))
+    ledgermq_monitoring::readiness(reasons, warnings)
 }
 
 /// Logs that await the operator, members of other groups, and a configuration by which a lost disk could start a second group.

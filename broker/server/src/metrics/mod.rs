@@ -3,7 +3,6 @@
 //! The hot path pays one read lock of a small map and a few relaxed additions per request, nothing
 //! per label. Names and label sets are those of RocketMQ 5 where RocketMQ has the figure.
 
-mod exposition;
 mod histogram;
 mod topic_count;
 
@@ -12,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ledgermq_monitoring::{Exposition, metrics};
 use parking_lot::RwLock;
 
-pub use exposition::{Exposition, Kind};
 pub use histogram::Histogram;
 pub use topic_count::TopicCount;
 
@@ -172,83 +171,68 @@ impl Metrics {
 
     /// Everything kept here, in the text format of Prometheus.
     pub fn expose(&self, out: &mut Exposition) {
-        out.family("rocketmq_messages_in_total", Kind::Counter, "Messages stored.");
+        let mut family = out.family(metrics::rocketmq_messages_in_total);
         for (topic, series) in self.topics.all() {
-            out.sample(&topic_labels(&topic), series.messages.load(Ordering::Relaxed));
+            family.sample(&topic_labels(&topic), series.messages.load(Ordering::Relaxed));
         }
-        out.family("rocketmq_throughput_in_total", Kind::Counter, "Bytes of message bodies stored.");
+        let mut family = out.family(metrics::rocketmq_throughput_in_total);
         for (topic, series) in self.topics.all() {
-            out.sample(&topic_labels(&topic), series.bytes.load(Ordering::Relaxed));
+            family.sample(&topic_labels(&topic), series.bytes.load(Ordering::Relaxed));
         }
-        out.family("rocketmq_message_size", Kind::Histogram, "Size of message bodies in bytes.");
+        let mut family = out.family(metrics::rocketmq_message_size);
         for (topic, series) in self.topics.all() {
-            out.histogram(&topic_labels(&topic), &series.size_bytes);
+            family.histogram(&topic_labels(&topic), series.size_bytes.cumulative());
         }
-        out.family("rocketmq_messages_out_total", Kind::Counter, "Messages delivered.");
+        let mut family = out.family(metrics::rocketmq_messages_out_total);
         for ((topic, group), series) in self.consumers.all() {
-            out.sample(&consumer_labels(&topic, &group), series.messages.load(Ordering::Relaxed));
+            family.sample(&consumer_labels(&topic, &group), series.messages.load(Ordering::Relaxed));
         }
-        out.family("rocketmq_throughput_out_total", Kind::Counter, "Bytes of message bodies delivered.");
+        let mut family = out.family(metrics::rocketmq_throughput_out_total);
         for ((topic, group), series) in self.consumers.all() {
-            out.sample(&consumer_labels(&topic, &group), series.bytes.load(Ordering::Relaxed));
+            family.sample(&consumer_labels(&topic, &group), series.bytes.load(Ordering::Relaxed));
         }
-        out.family("rocketmq_commit_messages_total", Kind::Counter, "Transactions committed.");
+        let mut family = out.family(metrics::rocketmq_commit_messages_total);
         for (topic, ends) in self.transactions.all() {
-            out.sample(&[("topic", topic.as_str())], ends.committed.load(Ordering::Relaxed));
+            family.sample(&[topic.as_str()], ends.committed.load(Ordering::Relaxed));
         }
-        out.family("rocketmq_rollback_messages_total", Kind::Counter, "Transactions rolled back.");
+        let mut family = out.family(metrics::rocketmq_rollback_messages_total);
         for (topic, ends) in self.transactions.all() {
-            out.sample(&[("topic", topic.as_str())], ends.rolled_back.load(Ordering::Relaxed));
+            family.sample(&[topic.as_str()], ends.rolled_back.load(Ordering::Relaxed));
         }
-        let help = "Ends that were rejected because the transaction had the opposite outcome or was unknown.";
-        out.family("ledgermq_transaction_conflicts_total", Kind::Counter, help);
+        let mut family = out.family(metrics::ledgermq_transaction_conflicts_total);
         for ((topic, kind), conflicts) in self.conflicts.all() {
-            out.sample(&[("topic", topic.as_str()), ("kind", kind)], conflicts.load(Ordering::Relaxed));
+            family.sample(&[topic.as_str(), kind], conflicts.load(Ordering::Relaxed));
         }
-        let help = "Transaction conflicts that are only in the broker's log.";
-        out.family("ledgermq_transaction_conflicts_unlisted_total", Kind::Counter, help);
-        out.sample(&[], self.unlisted_conflicts.load(Ordering::Relaxed));
-        out.family("rocketmq_send_to_dlq_messages_total", Kind::Counter, "Messages moved to dead letters.");
+        out.value(
+            metrics::ledgermq_transaction_conflicts_unlisted_total,
+            self.unlisted_conflicts.load(Ordering::Relaxed),
+        );
+        let mut family = out.family(metrics::rocketmq_send_to_dlq_messages_total);
         for ((topic, group), messages) in self.dead_letters.all() {
-            out.sample(&consumer_labels(&topic, &group), messages.load(Ordering::Relaxed));
+            family.sample(&consumer_labels(&topic, &group), messages.load(Ordering::Relaxed));
         }
-        out.family(
-            "ledgermq_replica_repairs_total",
-            Kind::Counter,
-            "Logs set aside since the process started.",
-        );
+        let mut family = out.family(metrics::ledgermq_replica_repairs_total);
         for (group, repairs) in self.repairs.all() {
-            out.sample(&[("group", group.as_str())], repairs.load(Ordering::Relaxed));
+            family.sample(&[group.as_str()], repairs.load(Ordering::Relaxed));
         }
-        out.family("ledgermq_derived_damage_total", Kind::Counter, "Failed verifications of derived files.");
-        out.sample(&[], self.derived_damage.load(Ordering::Relaxed));
-        out.family("ledgermq_unreadable_messages_total", Kind::Counter, "Failed reads of retained messages.");
-        out.sample(&[], self.unreadable.load(Ordering::Relaxed));
-        out.family(
-            "rocketmq_rpc_latency",
-            Kind::Histogram,
-            "Request latency on the leader of a broker group, in milliseconds.",
-        );
+        out.value(metrics::ledgermq_derived_damage_total, self.derived_damage.load(Ordering::Relaxed));
+        out.value(metrics::ledgermq_unreadable_messages_total, self.unreadable.load(Ordering::Relaxed));
+        let mut family = out.family(metrics::rocketmq_rpc_latency);
         for (key, series) in self.rpcs.all() {
             let is_polling = matches!(key.request, "receive_message" | "await_transaction_checks");
             let long_polling = if is_polling { "true" } else { "false" };
-            let labels = [
-                ("protocol_type", "grpc"),
-                ("request_code", key.request),
-                ("is_long_polling", long_polling),
-                ("result", key.result),
-            ];
-            out.histogram(&labels, &series.latency_ms);
+            let labels = ["grpc", key.request, long_polling, key.result];
+            family.histogram(&labels, series.latency_ms.cumulative());
         }
     }
 }
 
-fn topic_labels(topic: &str) -> [(&'static str, &str); 3] {
-    [("topic", topic), ("message_type", "normal"), ("is_system", "false")]
+fn topic_labels(topic: &str) -> [&str; 3] {
+    [topic, "normal", "false"]
 }
 
-fn consumer_labels<'a>(topic: &'a str, group: &'a str) -> [(&'static str, &'a str); 4] {
-    [("topic", topic), ("consumer_group", group), ("is_system", "false"), ("is_retry", "false")]
+fn consumer_labels<'a>(topic: &'a str, group: &'a str) -> [&'a str; 4] {
+    [topic, group, "false", "false"]
 }
 
 /// A growing set of series, each found with a read lock once it exists.

@@ -432,15 +432,7 @@ impl Samples {
 }
 
 fn on_threads<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    if threads <= 1 {
-        return super::block_on(work);
-    }
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .enable_all()
-        .build()
-        .context("cannot start the async runtime")?
-        .block_on(work)
+    if threads <= 1 { super::block_on(work) } else { super::block_on_with_workers(threads, work) }
 }
 
 fn batch_size(text: &str) -> Result<usize, String> {

@@ -23,7 +23,7 @@ pub fn repaired(authority: &[u8]) -> Option<Bytes> {
     if is_accepted(authority) {
         return None;
     }
-    let decoded = percent_decoded(authority);
+    let decoded: Vec<u8> = percent_encoding::percent_decode(authority).collect();
     let first = decoded
         .split(|byte| matches!(byte, b',' | b';' | b' '))
         .find(|address| !address.is_empty())
@@ -53,33 +53,6 @@ fn bracketed(address: &[u8]) -> Option<Bytes> {
     }
     let host = text.parse::<Ipv6Addr>().ok()?;
     Some(format!("[{host}]").into())
-}
-
-fn percent_decoded(text: &[u8]) -> Vec<u8> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((&byte, tail)) = rest.split_first() {
-        match (byte, tail) {
-            (b'%', [high, low, after @ ..]) if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                decoded.push(hex_digit(*high) << 4 | hex_digit(*low));
-                rest = after;
-            }
-            _ => {
-                decoded.push(byte);
-                rest = tail;
-            }
-        }
-    }
-    decoded
-}
-
-fn hex_digit(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        b'a'..=b'f' => digit - b'a' + 10,
-        b'A'..=b'F' => digit - b'A' + 10,
-        _ => unreachable!("the caller has seen a hexadecimal digit"),
-    }
 }
 
 #[cfg(test)]

@@ -53,9 +53,11 @@ const STALE: &str = "ledgermq_peer_certificate_stale";
 /// Waits until a metric has this value; `label` is empty where it has none.
 async fn shows(of: &PeerTls, name: &str, label: &str, value: u64) {
     let is_shown = || {
-        let family = of.families().into_iter().find(|family| family.name == name).unwrap();
-        let labels = |found: &Option<(&str, &str)>| found.map_or("", |(_, value)| value) == label;
-        family.samples.iter().any(|(found, shown)| labels(found) && *shown == value)
+        let mut out = Default::default();
+        of.expose(&mut out);
+        let end =
+            if label.is_empty() { format!("{name} {value}") } else { format!("=\"{label}\"}} {value}") };
+        out.into_text().lines().any(|line| line.starts_with(name) && line.ends_with(&end))
     };
     in_time(async {
         while !is_shown() {

@@ -15,14 +15,17 @@
 //! project's label are touched, and what a killed parent leaves of a project of its own is removed by
 //! the next one.
 
+#![cfg_attr(not(feature = "faults"), allow(dead_code, reason = "only faults inspect a container's network"))]
+
 mod child;
 mod clock;
 mod compose;
 mod container;
 mod docker;
+#[cfg_attr(not(feature = "faults"), path = "no_faults.rs")]
+mod faults;
 mod gateway;
 mod layout;
-mod links;
 mod newcomers;
 mod ports;
 mod prepared;
@@ -37,8 +40,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use ledgermq_client::{Client, ClientOptions};
-use ledgermq_faultfs::DiskProcess;
-use ledgermq_faultnet::Network;
 use ledgermq_proto::admin::{
     ClusterStatusRequest, ClusterStatusResponse, RejoinReplicaRequest, Replica, TransferLeadershipRequest,
 };
@@ -49,9 +50,11 @@ pub use clock::SkewedClock;
 use compose::Project;
 pub use compose::{ComposePlan, SIZES as COMPOSE_SIZES};
 use container::Container;
+#[cfg(feature = "faults")]
+pub use faults::Links;
+use faults::{DiskProcess, Network, start_disk};
 pub use gateway::LocalGateway;
 pub use layout::{ClusterPlan, Remoting};
-pub use links::Links;
 pub use ports::{free_ports, release_ports};
 pub use prepared::Prepared;
 pub use probe::{HttpAnswer, http_get, process_state};
@@ -313,22 +316,6 @@ impl Cluster {
         Ok(self.member_mut(member)?.process.exited()?.is_some())
     }
 
-    /// The links between the members, for the time of a fault; an error where they have none of their
-    /// own.
-    pub fn links(&self) -> anyhow::Result<Links<'_>> {
-        if let Some(network) = &self.network {
-            return Ok(Links::Switch(network));
-        }
-        let mut containers = Vec::new();
-        for (member, running) in &self.members {
-            let Process::Container(container) = &running.process else {
-                bail!("the members of this cluster do not run on separate hosts");
-            };
-            containers.push((self.host(*member)?, container));
-        }
-        Ok(Links::Filters(compose::firewalls(&containers)?))
-    }
-
     /// The member's number in [`Cluster::links`].
     pub fn host(&self, member: Member) -> anyhow::Result<usize> {
         if self.project.is_none() {
@@ -336,11 +323,6 @@ impl Cluster {
         }
         let position = self.members.keys().position(|known| *known == member);
         Ok(position.with_context(|| format!("the cluster has no {member}"))? + 1)
-    }
-
-    /// The disk of a broker; an error where disks are not faulty.
-    pub fn disk(&mut self, member: Member) -> anyhow::Result<&mut DiskProcess> {
-        self.member_mut(member)?.disk.as_mut().with_context(|| format!("{member} has no faulty disk"))
     }
 
     /// The clock of a broker; an error where clocks are not skewed.
@@ -436,7 +418,7 @@ impl Cluster {
         let mut children = Vec::new();
         for (member, running) in &mut self.members {
             if let Some(disk) = &mut running.disk {
-                disk.ask(&ledgermq_faultfs::Command::ClearRules)?;
+                faults::heal_disk(disk)?;
             }
             match &mut running.process {
                 Process::Child(child) => {
@@ -621,21 +603,6 @@ fn start_process(
     let binary = plan.binaries.get(&member).unwrap_or(&plan.binary);
     ChildProcess::start(binary, &arguments, &environment, namespace, &log)
         .with_context(|| format!("cannot start {member}"))
-}
-
-/// A process of its own that outlives its broker and ends with this one.
-fn start_disk(plan: &ClusterPlan, member: Member) -> anyhow::Result<DiskProcess> {
-    use std::os::unix::process::CommandExt as _;
-    let at = layout::data_dir(plan, member);
-    let mut program = std::process::Command::new(&plan.binary);
-    program.arg("faultfs").arg("--files").arg(layout::disk_files(plan, member)).arg("--at").arg(&at);
-    if plan.sync_through {
-        program.arg("--through");
-    }
-    // Ctrl-C is for the parent, which takes the disks away after the processes that use them.
-    program.process_group(0);
-    DiskProcess::start(program, &at)
-        .with_context(|| format!("the disk of {member} cannot be mounted (that needs root and /dev/fuse)"))
 }
 
 /// A leader that only it believes in is a leader of the past.

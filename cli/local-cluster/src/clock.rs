@@ -20,7 +20,6 @@ const LIBRARY: &str = "libledgermq_clockskew.so";
 pub struct SkewedClock {
     file: File,
     path: PathBuf,
-    offset_ms: i64,
 }
 
 impl SkewedClock {
@@ -28,22 +27,17 @@ impl SkewedClock {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
         file.write_all_at(MAGIC, 0)?;
         file.write_all_at(&[0; 24], OFFSET_AT)?;
-        Ok(Self { file, path, offset_ms: 0 })
+        Ok(Self { file, path })
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn offset_ms(&self) -> i64 {
-        self.offset_ms
-    }
-
     /// A step to this much ahead of the real time, behind where negative. At once.
     pub fn step_to(&mut self, offset_ms: i64) -> anyhow::Result<()> {
         let offset_ns = offset_ms.checked_mul(1_000_000).context("the step is too large")?;
         self.file.write_all_at(&offset_ns.to_le_bytes(), OFFSET_AT)?;
-        self.offset_ms = offset_ms;
         Ok(())
     }
 

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use ledgermq_faultfs::DiskProcess;
-use ledgermq_faultnet::Network;
-
+use super::faults::{DiskProcess, Network};
 use super::layout::{self, MemberPorts};
 use super::{
     Cluster, ClusterPlan, Member, Process, Running, SkewedClock, reconfigure, start_disk, start_process,

@@ -46,7 +46,7 @@ impl ChildProcess {
         unsafe {
             command.pre_exec(move || {
                 die_with_parent(parent)?;
-                namespace.map_or(Ok(()), ledgermq_faultnet::enter)
+                namespace.map_or(Ok(()), crate::faults::enter)
             });
         }
         let child = command.spawn().with_context(|| format!("cannot run {}", binary.display()))?;

@@ -13,7 +13,6 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -21,10 +20,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_common::output;
-use ledgermq_faultnet::{Firewalls, Walled};
 
 use super::container::{self, Container};
-use super::docker::{self, Inspected, PROJECT_LABEL, docker};
+use super::docker::{self, PROJECT_LABEL, docker};
 use super::{ClusterPlan, Member, free_ports};
 
 const PREFIX: &str = "ledgermq-chaos-";
@@ -181,36 +179,6 @@ pub(super) struct Joined {
     pub member: Member,
     pub container: Container,
     pub access_point: String,
-}
-
-/// The links between these containers as they are now: addresses change with a restart.
-pub(super) fn firewalls(members: &[(usize, &Container)]) -> anyhow::Result<Firewalls> {
-    Firewalls::possible().map_err(anyhow::Error::msg)?;
-    let ids: Vec<String> = members.iter().map(|(_, container)| container.id().to_owned()).collect();
-    let mut hosts = Vec::new();
-    let mut here: Vec<Ipv4Addr> = Vec::new();
-    for ((host, _), inspected) in members.iter().zip(docker::inspect(&ids)?) {
-        let networks = inspected.network_settings.networks.values();
-        let addresses = networks.clone().filter_map(|network| network.address.parse().ok()).collect();
-        here.extend(networks.filter_map(|network| network.gateway.parse::<Ipv4Addr>().ok()));
-        hosts.push(Walled { host: *host, namespace: namespace(&inspected)?, addresses });
-    }
-    here.sort_unstable();
-    here.dedup();
-    Ok(Firewalls::new(hosts, here)?)
-}
-
-/// The network of a container, which must be a process of this very machine.
-fn namespace(inspected: &Inspected) -> anyhow::Result<std::fs::File> {
-    let (pid, name) = (inspected.state.pid, container::service(inspected));
-    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    ensure!(
-        pid != 0 && groups.contains(&inspected.id),
-        "process {pid} of this machine is not {name}: network partitions require running on the docker \
-         daemon's host"
-    );
-    let path = format!("/proc/{pid}/ns/net");
-    std::fs::File::open(&path).with_context(|| format!("cannot open {path}"))
 }
 
 fn own_name(pid: u32) -> anyhow::Result<String> {
