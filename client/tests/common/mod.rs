@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
+type Reply<T> = Result<Response<T>, Status>;
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// How a server treats the next sends; the last one stays in force.
@@ -112,7 +113,7 @@ fn status(code: wire::Code) -> Option<wire::Status> {
     Some(wire::Status { code: code as i32, message: "said the test".to_owned() })
 }
 
-fn not_here<T>() -> Result<Response<T>, Status> {
+fn not_here<T>() -> Reply<T> {
     Err(Status::unimplemented("not part of this test"))
 }
 
@@ -125,7 +126,7 @@ impl MessagingService for Node {
     async fn query_route(
         &self,
         request: Request<wire::QueryRouteRequest>,
-    ) -> Result<Response<wire::QueryRouteResponse>, Status> {
+    ) -> Reply<wire::QueryRouteResponse> {
         let queue = wire::MessageQueue {
             topic: request.into_inner().topic,
             broker: Some(wire::Broker { name: "group-1".to_owned(), ..Default::default() }),
@@ -137,10 +138,7 @@ impl MessagingService for Node {
         }))
     }
 
-    async fn heartbeat(
-        &self,
-        _: Request<wire::HeartbeatRequest>,
-    ) -> Result<Response<wire::HeartbeatResponse>, Status> {
+    async fn heartbeat(&self, _: Request<wire::HeartbeatRequest>) -> Reply<wire::HeartbeatResponse> {
         self.seen.lock().heartbeats += 1;
         Ok(Response::new(wire::HeartbeatResponse { status: status(wire::Code::Ok) }))
     }
@@ -148,7 +146,7 @@ impl MessagingService for Node {
     async fn send_message(
         &self,
         request: Request<wire::SendMessageRequest>,
-    ) -> Result<Response<wire::SendMessageResponse>, Status> {
+    ) -> Reply<wire::SendMessageResponse> {
         let client_id = request.metadata().get("x-mq-client-id").map(|id| id.to_str().unwrap().to_owned());
         assert!(request.metadata().contains_key("grpc-timeout"), "a request without a deadline");
         self.arrivals.fetch_add(1, Ordering::Relaxed);
@@ -187,7 +185,7 @@ impl MessagingService for Node {
     async fn receive_message(
         &self,
         request: Request<wire::ReceiveMessageRequest>,
-    ) -> Result<Response<Self::ReceiveMessageStream>, Status> {
+    ) -> Reply<Self::ReceiveMessageStream> {
         use wire::receive_message_response::Content;
         let request = request.into_inner();
         assert_eq!(request.message_queue.unwrap().broker.unwrap().name, "group-1");
@@ -206,7 +204,7 @@ impl MessagingService for Node {
     async fn ack_message(
         &self,
         request: Request<wire::AckMessageRequest>,
-    ) -> Result<Response<wire::AckMessageResponse>, Status> {
+    ) -> Reply<wire::AckMessageResponse> {
         let entries = request
             .into_inner()
             .entries
@@ -229,7 +227,7 @@ impl MessagingService for Node {
     async fn telemetry(
         &self,
         request: Request<tonic::Streaming<wire::TelemetryCommand>>,
-    ) -> Result<Response<Self::TelemetryStream>, Status> {
+    ) -> Reply<Self::TelemetryStream> {
         let seen = self.seen.clone();
         let mut commands = request.into_inner();
         let (sender, answers) = tokio::sync::mpsc::channel(4);
@@ -249,7 +247,7 @@ impl MessagingService for Node {
     async fn notify_client_termination(
         &self,
         _: Request<wire::NotifyClientTerminationRequest>,
-    ) -> Result<Response<wire::NotifyClientTerminationResponse>, Status> {
+    ) -> Reply<wire::NotifyClientTerminationResponse> {
         self.seen.lock().terminations += 1;
         Ok(Response::new(wire::NotifyClientTerminationResponse { status: status(wire::Code::Ok) }))
     }
@@ -257,21 +255,21 @@ impl MessagingService for Node {
     async fn query_assignment(
         &self,
         _: Request<wire::QueryAssignmentRequest>,
-    ) -> Result<Response<wire::QueryAssignmentResponse>, Status> {
+    ) -> Reply<wire::QueryAssignmentResponse> {
         not_here()
     }
 
     async fn forward_message_to_dead_letter_queue(
         &self,
         _: Request<wire::ForwardMessageToDeadLetterQueueRequest>,
-    ) -> Result<Response<wire::ForwardMessageToDeadLetterQueueResponse>, Status> {
+    ) -> Reply<wire::ForwardMessageToDeadLetterQueueResponse> {
         not_here()
     }
 
     async fn pull_message(
         &self,
         request: Request<wire::PullMessageRequest>,
-    ) -> Result<Response<Self::PullMessageStream>, Status> {
+    ) -> Reply<Self::PullMessageStream> {
         use wire::pull_message_response::Content;
         let from = request.into_inner().offset;
         let mut seen = self.seen.lock();
@@ -294,59 +292,50 @@ impl MessagingService for Node {
     async fn update_offset(
         &self,
         _: Request<wire::UpdateOffsetRequest>,
-    ) -> Result<Response<wire::UpdateOffsetResponse>, Status> {
+    ) -> Reply<wire::UpdateOffsetResponse> {
         not_here()
     }
 
-    async fn get_offset(
-        &self,
-        _: Request<wire::GetOffsetRequest>,
-    ) -> Result<Response<wire::GetOffsetResponse>, Status> {
+    async fn get_offset(&self, _: Request<wire::GetOffsetRequest>) -> Reply<wire::GetOffsetResponse> {
         Ok(Response::new(wire::GetOffsetResponse { status: status(wire::Code::OffsetNotFound), offset: 0 }))
     }
 
-    async fn query_offset(
-        &self,
-        _: Request<wire::QueryOffsetRequest>,
-    ) -> Result<Response<wire::QueryOffsetResponse>, Status> {
+    async fn query_offset(&self, _: Request<wire::QueryOffsetRequest>) -> Reply<wire::QueryOffsetResponse> {
         Ok(Response::new(wire::QueryOffsetResponse { status: status(wire::Code::Ok), offset: 0 }))
     }
 
     async fn end_transaction(
         &self,
         _: Request<wire::EndTransactionRequest>,
-    ) -> Result<Response<wire::EndTransactionResponse>, Status> {
+    ) -> Reply<wire::EndTransactionResponse> {
         not_here()
     }
 
     async fn change_invisible_duration(
         &self,
         _: Request<wire::ChangeInvisibleDurationRequest>,
-    ) -> Result<Response<wire::ChangeInvisibleDurationResponse>, Status> {
+    ) -> Reply<wire::ChangeInvisibleDurationResponse> {
         not_here()
     }
 
     async fn recall_message(
         &self,
         _: Request<wire::RecallMessageRequest>,
-    ) -> Result<Response<wire::RecallMessageResponse>, Status> {
+    ) -> Reply<wire::RecallMessageResponse> {
         not_here()
     }
 
     async fn sync_lite_subscription(
         &self,
         _: Request<wire::SyncLiteSubscriptionRequest>,
-    ) -> Result<Response<wire::SyncLiteSubscriptionResponse>, Status> {
+    ) -> Reply<wire::SyncLiteSubscriptionResponse> {
         not_here()
     }
 }
 
 #[tonic::async_trait]
 impl Offsets for Node {
-    async fn committed_offset(
-        &self,
-        _: Request<CommittedOffsetRequest>,
-    ) -> Result<Response<CommittedOffsetResponse>, Status> {
+    async fn committed_offset(&self, _: Request<CommittedOffsetRequest>) -> Reply<CommittedOffsetResponse> {
         Ok(Response::new(CommittedOffsetResponse {
             status: status(wire::Code::Ok),
             offset: None,
@@ -354,10 +343,7 @@ impl Offsets for Node {
         }))
     }
 
-    async fn commit_offset(
-        &self,
-        _: Request<CommitOffsetRequest>,
-    ) -> Result<Response<CommitOffsetResponse>, Status> {
+    async fn commit_offset(&self, _: Request<CommitOffsetRequest>) -> Reply<CommitOffsetResponse> {
         not_here()
     }
 }

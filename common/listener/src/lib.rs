@@ -50,6 +50,7 @@ pub use accept::{BindError, ClientListener, Incoming, ListenerCounters, SocketEr
 pub use authority::AuthorityRepairStream;
 pub use certificate::{CertificateError, CertificateSource, TlsMode};
 pub use expiry::ServedCertificate;
+pub use ledgermq_peers::delegate_writes;
 pub use limits::ListenerLimits;
 pub use open_files::raise_open_file_limit;
 pub use request_memory::{MemoryExhausted, REQUEST_MEMORY_BYTES_MAX, RequestMemory, Reservation};

@@ -272,7 +272,7 @@ fn short_blocks_that_decode_to_long_ones_are_held_back_until_the_server_takes_th
 }
 
 /// Answers each request with its authority, its number of fields and the bytes of its largest.
-async fn serve(io: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), h2::Error> {
+async fn serve(io: impl AsyncRead + tokio::io::AsyncWrite + Unpin) -> Result<(), h2::Error> {
     let mut connection: h2::server::Connection<_, Bytes> =
         h2::server::Builder::new().max_header_list_size(60_000).handshake(io).await?;
     while let Some(accepted) = connection.accept().await {

@@ -3,16 +3,6 @@
 use super::headers;
 
 headers! {
-    /// What newer clients add to any request. Java before 4.9.5, the C++ core and ali-ons never name the
-    /// broker they mean.
-    CommonFields {
-        broker_name: Option<String> = "bname",
-        namespace: Option<String> = "ns",
-        /// Whether topics and groups already carry the namespace.
-        is_namespaced: Option<bool> = "nsd",
-        is_one_way: Option<bool> = "oway",
-    }
-
     /// 11 and 361.
     PullRequest {
         consumer_group: String = "consumerGroup",

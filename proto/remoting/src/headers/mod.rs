@@ -18,7 +18,7 @@
 //! | `Option` of these | nothing, if the field is missing | nothing, if it is `None` |
 //!
 //! Fields that a header does not name are left alone, so several headers can be read from the same ext
-//! fields: [`CommonFields`] beside each other one. An answer of success carries every field that is no
+//! fields. An answer of success carries every field that is no
 //! `Option`: without one of them a Java client throws a null pointer error at its user.
 
 mod admin;
@@ -34,16 +34,13 @@ pub use self::admin::{
     TopicPageAnswer, TopicPageRequest, TopicRequest, UpdateTopicRequest,
 };
 pub use self::admin::{BrokerRequest, GroupForbiddenRequest, KvRequest};
-pub use self::consumer::{
-    CommonFields, ConsumerGroupRequest, PullAnswer, PullRequest, SendBackRequest, UnregisterRequest,
-};
+pub use self::consumer::{ConsumerGroupRequest, PullAnswer, PullRequest, SendBackRequest, UnregisterRequest};
 pub use self::offsets::{
-    CommitOffsetRequest, GroupOffsetRequest, MaxOffsetRequest, OffsetAnswer, OffsetByTimeRequest,
-    QueueRequest, TimestampAnswer,
+    CommitOffsetRequest, GroupOffsetRequest, OffsetAnswer, OffsetByTimeRequest, QueueRequest, TimestampAnswer,
 };
 pub use self::pop::{
     AckRequest, ChangeInvisibleAnswer, ChangeInvisibleRequest, NotificationAnswer, NotificationRequest,
-    PollingInfoAnswer, PollingInfoRequest, PopAnswer, PopRequest,
+    PopAnswer, PopRequest,
 };
 pub use self::producer::{
     CheckTransactionRequest, EndTransactionRequest, PushReplyFields, RecallAnswer, RecallRequest,

@@ -19,13 +19,6 @@ headers! {
         commit_offset: i64 = "commitOffset",
     }
 
-    /// 30.
-    MaxOffsetRequest {
-        topic: String = "topic",
-        queue_id: i32 = "queueId",
-        is_committed: Option<bool> = "committed",
-    }
-
     /// 31, the first offset, and 32, the time of the first message.
     QueueRequest {
         topic: String = "topic",

@@ -76,16 +76,4 @@ headers! {
         has_message: bool = "hasMsg",
         is_polling_full: bool = "pollingFull",
     }
-
-    /// 200055: how many wait?
-    PollingInfoRequest {
-        consumer_group: String = "consumerGroup",
-        topic: String = "topic",
-        queue_id: i32 = "queueId",
-    }
-
-    /// The answer to 200055.
-    PollingInfoAnswer {
-        waiting: i32 = "pollingNum",
-    }
 }
