@@ -25,7 +25,7 @@ use ledgermq_common::{
 };
 
 use super::command::wire::{FieldReader, MalformedField, put_count, put_text};
-use super::command::{DecisionSource, ExpiryCause, LiteAction};
+use super::command::{DecisionSource, LiteAction};
 use super::names::{
     AttemptHash, CatalogId, ClientHash, ConsumerGroupId, Decision, DeliveryEpoch, Generation, GroupMode,
     MessageIdHash, MessageType, OrderKey, Permission, ResetId, TopicId,
@@ -208,7 +208,7 @@ macro_rules! numbered_names {
     )*};
 }
 
-numbered_names! { Decision DecisionSource ExpiryCause GroupMode LiteAction MessageType Permission }
+numbered_names! { Decision DecisionSource GroupMode LiteAction MessageType Permission }
 numbered_names! { Direction Mode Scope }
 
 /// A list of (broker group text, queues u32), by name.

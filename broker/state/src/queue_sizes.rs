@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::topic_config::SEGMENT_BYTES;
-use ledgermq_common::{PhysicalOffset, QueueId};
+use ledgermq_common::{PhysicalOffset, QueueId, features};
 
 use crate::command::{ExpireMessages, ExpiryCause};
 use crate::machine::BrokerState;
@@ -53,11 +53,15 @@ impl BrokerState {
         now: UnixMillis,
         default_retention_ms: u64,
     ) -> Vec<ExpireMessages> {
+        if self.feature_level() < features::PARTITION_RETENTION {
+            return Vec::new();
+        }
         let (mut before, mut plans) = (std::mem::take(&mut sizes.0), Vec::new());
-        for (topic, _) in self.topics_with_retention_bytes(true) {
+        for (topic, limit) in self.topics_with_retention_bytes(true) {
             let mut queues = Vec::new();
             for (queue, range) in self.queues_with_messages(topic) {
-                let Some(measured) = self.measure(topic, queue, before.remove(&(topic, queue))) else {
+                let measured = self.measure(topic, queue, before.remove(&(topic, queue)));
+                let Some(measured) = measured.filter(|it| it.conditions.0 == limit) else {
                     continue;
                 };
                 queues.extend((measured.expired_end > range.start).then_some((queue, measured.expired_end)));
@@ -67,7 +71,7 @@ impl BrokerState {
             plans.extend(queues.chunks(QUEUES_PER_ENTRY_MAX).map(|queues| ExpireMessages {
                 topic,
                 stored_before: now,
-                cause: ExpiryCause::Size,
+                cause: ExpiryCause::QueueSize(limit),
                 retention,
                 queues: queues.to_vec(),
             }));

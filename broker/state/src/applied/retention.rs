@@ -284,8 +284,11 @@ impl Applied {
         };
         let is_over = retention.retention_ms > 0
             && stored_before.saturating_add_ms(retention.retention_ms) <= self.scalars.now;
-        let is_spared = matches!(cause, ExpiryCause::Time | ExpiryCause::Size)
-            && !self.topic_config(topic).deletes_by_age();
+        let is_spared = match cause {
+            ExpiryCause::Time | ExpiryCause::Size => !self.topic_config(topic).deletes_by_age(),
+            ExpiryCause::QueueSize(limit) => self.topic_config(topic).retention_bytes(true) != Some(limit),
+            ExpiryCause::Request => false,
+        };
         if is_spared {
             return Ok(Answer::Expired { messages: 0, unread: 0 });
         }

@@ -1,8 +1,8 @@
 //! Commands of retention: what leaves the queues, what is carried to the end of the log, and up to
 //! where the log may be released.
 //!
-//! `ExpireMessages`: topic u32, stored before u64 ms, cause u8 (1 time, 2 size of the log, 3 request),
-//! retention of the plan (own u8, u64 ms), list of (queue u32, new minimum u64).
+//! `ExpireMessages`: topic u32, stored before u64 ms, cause u8 (1 time, 2 size of the log, 3 request,
+//! 4 size of the queue, followed by its limit u64), retention of the plan (own u8, u64 ms), list of (queue u32, new minimum u64).
 //! `SetTopicRetention`: topic u32, own u8, retention u64 ms (0: for ever).
 //! `ReleaseLog`: physical offset u64.
 //!
@@ -22,9 +22,9 @@ use ledgermq_common::{PhysicalOffset, QueueId};
 
 use super::append::AppendedMessage;
 use super::message::RECORD_HEADER_BYTES;
-use super::wire::{FieldReader, put_count};
+use super::wire::{FieldReader, MalformedField, put_count};
 use super::{Body, CommandError, HEADER_BYTES, Kind, put_header};
-use crate::encoded::encoded_fields;
+use crate::encoded::{Encoded, encoded_fields};
 use crate::names::TopicId;
 
 const CARRIED_HEAD_BYTES: usize = 21;
@@ -38,16 +38,18 @@ pub struct TopicRetention {
     pub retention_ms: u64,
 }
 
-/// Why messages go. The numbers are in the log.
+/// Why messages go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
 pub enum ExpiryCause {
     /// They are older than their topic keeps them.
-    Time = 1,
+    Time,
     /// The log is larger than the broker keeps it.
-    Size = 2,
+    Size,
     /// A client asked for it. From [`PARTITION_CATALOG`](ledgermq_common::features::PARTITION_CATALOG) on.
-    Request = 3,
+    Request,
+    /// The queue exceeds this `retention.bytes`, which is active only from
+    /// [`PARTITION_RETENTION`](ledgermq_common::features::PARTITION_RETENTION) on.
+    QueueSize(u64),
 }
 
 /// Moves the minimum of queues of one topic.
@@ -96,14 +98,27 @@ pub struct CarryRecords {
     pub records: Vec<CarriedRecord>,
 }
 
-impl ExpiryCause {
-    pub(crate) const fn from_number(number: u8) -> Option<Self> {
-        Some(match number {
-            1 => Self::Time,
-            2 => Self::Size,
-            3 => Self::Request,
-            _ => return None,
-        })
+impl Encoded for ExpiryCause {
+    fn put(&self, out: &mut BytesMut) {
+        match *self {
+            Self::Time => out.put_u8(1),
+            Self::Size => out.put_u8(2),
+            Self::Request => out.put_u8(3),
+            Self::QueueSize(limit) => {
+                out.put_u8(4);
+                out.put_u64_le(limit);
+            }
+        }
+    }
+
+    fn read(reader: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        match reader.u8(field)? {
+            1 => Ok(Self::Time),
+            2 => Ok(Self::Size),
+            3 => Ok(Self::Request),
+            4 => reader.u64(field).map(Self::QueueSize),
+            _ => Err(reader.malformed(field)),
+        }
     }
 }
 

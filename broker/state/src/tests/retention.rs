@@ -187,6 +187,23 @@ fn nothing_goes_early_or_by_a_setting_that_is_no_longer_in_force() {
 }
 
 #[test]
+fn a_plan_for_retention_bytes_deletes_nothing_after_the_limit_was_raised() {
+    use ledgermq_common::topic_config::{RETENTION_BYTES, RETENTION_BYTES_ACTIVE, SEGMENT_BYTES};
+    let mut bed = bed(None);
+    let limit =
+        |bytes: u64| [RETENTION_BYTES.to(bytes), RETENTION_BYTES_ACTIVE.to(true), SEGMENT_BYTES.to(14)];
+    bed.replica.set_config(bed.topic, &limit(1));
+    bed.send(0, "old");
+    bed.send(0, "new");
+    let plan = bed.replica.state.queue_size_plan(&mut Default::default(), bed.replica.now, 0).remove(0);
+    for (bytes, kept) in [(1 << 30, 0..2), (1, 1..2)] {
+        bed.replica.set_config(bed.topic, &limit(bytes));
+        bed.replica.propose(&Command::ExpireMessages(plan.clone()));
+        assert_eq!(bed.range(0), kept);
+    }
+}
+
+#[test]
 fn a_limit_on_the_log_lets_go_what_was_visible_before_its_last_bytes() {
     let mut bed = bed(None);
     for number in 0..20 {

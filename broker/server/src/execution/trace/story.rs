@@ -387,6 +387,7 @@ impl Story {
             let why = match expire.cause {
                 ExpiryCause::Time => "its topic keeps messages no longer",
                 ExpiryCause::Size => "the log was larger than the broker keeps it",
+                ExpiryCause::QueueSize(_) => "its queue exceeded retention.bytes",
                 ExpiryCause::Request => "a client requested its deletion",
             };
             page.row("expired", why.to_owned());
