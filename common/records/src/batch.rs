@@ -134,6 +134,7 @@ impl Batch {
     }
 
     /// Writes the batch as it is fetched, without a leader epoch.
+    #[expect(clippy::indexing_slicing, reason = "a batch has a whole header")]
     pub fn put_at(&self, base_offset: u64, out: &mut impl BufMut) {
         out.put_slice(&self.prefix(base_offset, -1));
         out.put_slice(&self.bytes[PREFIX_BYTES..]);
@@ -225,6 +226,7 @@ impl Batch {
     }
 
     /// Holds at most one record besides the codec's window. Returns the length of the decompressed records.
+    #[expect(clippy::indexing_slicing, reason = "a batch has a whole header, and `used` is within the part")]
     fn each_record(
         &self,
         content_bytes_max: usize,
@@ -306,6 +308,7 @@ impl<'a> Splitter<'a> {
     /// Visits the complete records at the front of `content`, each with its index and with where it starts. Returns
     /// their total length.
     #[inline]
+    #[expect(clippy::indexing_slicing, reason = "the loop checks `used`")]
     pub(crate) fn split(
         &mut self,
         content: &[u8],

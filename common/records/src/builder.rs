@@ -106,6 +106,7 @@ impl BatchBuilder {
 
     /// Returns a batch without a producer. At least one record must have been pushed. The batch has another codec if
     /// `codec` does not reproduce the records.
+    #[expect(clippy::indexing_slicing, reason = "a batch has a whole header")]
     pub fn finish(self, mut codec: Codec) -> (Batch, Summary) {
         let Self { mut buffer, base_timestamp, last_offset_delta, mut summary } = self;
         assert!(summary.count > 0, "a batch has records");

@@ -64,6 +64,7 @@ impl Codec {
 
     /// Appends the content to `out` in a form that was decoded again and compared, and returns the codec of that form.
     /// It is another codec if this one's encoder fails, as ruzstd 0.9.1 does after a block that it stores raw.
+    #[expect(clippy::indexing_slicing, reason = "the range was written here")]
     pub(crate) fn compress_verified(self, content: &[u8], out: &mut Vec<u8>) -> Self {
         let start = out.len();
         for codec in [self, Self::Gzip] {
@@ -139,6 +140,7 @@ impl Output<'_> {
         (self.sink)(part)
     }
 
+    #[expect(clippy::indexing_slicing, reason = "the decoder wrote that many bytes")]
     fn drain(&mut self, mut decoder: impl Read) -> Result<(), BatchError> {
         let mut part = [0; PART_BYTES];
         loop {

@@ -103,6 +103,7 @@ impl BatchHeader {
     }
 
     /// Writes the header, with the checksum, over the front of a complete batch.
+    #[expect(clippy::indexing_slicing, reason = "a batch has a whole header")]
     pub(crate) fn seal(&self, batch: &mut [u8]) {
         assert_eq!(batch.len(), self.bytes, "batch length");
         let bit = |is_set: bool, bit: u16| if is_set { bit } else { 0 };
@@ -138,6 +139,7 @@ impl BatchHeader {
 }
 
 /// `batch` has at least [`HEADER_BYTES`].
+#[expect(clippy::indexing_slicing, reason = "a batch has a whole header")]
 pub(crate) fn check_checksum(batch: &[u8]) -> Result<(), BatchError> {
     let (stated, computed) = ((&batch[CRC_AT..]).get_u32(), crc32c::crc32c(&batch[CHECKED_FROM..]));
     if stated == computed { Ok(()) } else { Err(BatchError::Checksum { stated, computed }) }

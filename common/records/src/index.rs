@@ -16,6 +16,7 @@ pub fn key_hash(key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, KEY_SEED)
 }
 
+#[expect(clippy::indexing_slicing, reason = "the end is at most the length")]
 pub fn id_hash(id: &str) -> u64 {
     xxh3_64_with_seed(&id.as_bytes()[..id.len().saturating_sub(ID_COUNTER_BYTES)], ID_SEED)
 }

@@ -16,6 +16,8 @@
 //!
 //! No function allocates by a length or count that it has only read, and decompression stops at a limit.
 
+#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+
 mod batch;
 mod builder;
 mod compression;

@@ -9,7 +9,7 @@ fn take(input: &mut &[u8], bytes_max: usize) -> Option<i64> {
     for (index, byte) in input.iter().take(bytes_max).enumerate() {
         zigzag |= u64::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
-            *input = &input[index + 1..];
+            *input = input.get(index + 1..)?;
             return Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
         }
     }

@@ -92,6 +92,7 @@ fn writer(version: i16, is_flexible: bool) -> Writer {
     Writer { pieces: Vec::new(), tail, version, is_flexible }
 }
 
+#[expect(clippy::indexing_slicing, reason = "a frame begins with room for its length")]
 fn finish(Writer { mut pieces, mut tail, .. }: Writer) -> Vec<Bytes> {
     let length = pieces.iter().map(Bytes::len).sum::<usize>() + tail.len() - LENGTH_BYTES;
     let length = i32::try_from(length).expect("a frame is far below 2 GiB").to_be_bytes();

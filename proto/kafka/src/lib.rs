@@ -11,6 +11,8 @@
 //! The decoder never allocates by an announced length: strings and arrays grow with the bytes that are present, and a
 //! request has at most [`ELEMENTS_MAX`] array elements. Record batches are opaque here; `ledgermq-records` reads them.
 
+#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+
 mod api;
 mod error_code;
 mod frame;

@@ -276,6 +276,7 @@ impl Wire for String {
     }
 
     /// Only an error message can be too long for a string; it is shortened.
+    #[expect(clippy::indexing_slicing, reason = "the end is at most the length")]
     fn write(&self, writer: &mut Writer, _: bool) {
         let length = (0..=self.len().min(i16::MAX as usize)).rfind(|end| self.is_char_boundary(*end));
         writer.length(length, true);

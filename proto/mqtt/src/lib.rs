@@ -11,6 +11,8 @@
 //! | `reason` | reason codes |
 //! | `decode`, `encode`, `wire` | the bytes |
 
+#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+
 mod decode;
 mod encode;
 mod packet;

@@ -34,6 +34,8 @@
 //! - What is written is read again as the same.
 //! - What a client could not read is refused before a byte of it is written.
 
+#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+
 pub mod bodies;
 pub mod codes;
 mod error;

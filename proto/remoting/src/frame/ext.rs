@@ -34,10 +34,11 @@ struct Span {
 impl Ext {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
-        let span = self.fields[self.find(name).ok()?];
+        let span = self.fields.get(self.find(name).ok()?)?;
         Some(&self.text[span.value_at..span.end])
     }
 
+    #[expect(clippy::indexing_slicing, reason = "`find` returned the index")]
     pub fn set(&mut self, name: impl AsRef<str>, value: impl AsRef<str>) {
         let (name, value) = (name.as_ref(), value.as_ref());
         if self.fields.is_empty() {
@@ -73,6 +74,7 @@ impl Ext {
         Ok(())
     }
 
+    #[expect(clippy::indexing_slicing, reason = "`set` keeps the spans within the text")]
     fn find(&self, name: &str) -> Result<usize, usize> {
         // Byte by byte, without a call of memcmp: names mostly differ in their first.
         let text = self.text.as_bytes();

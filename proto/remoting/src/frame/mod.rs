@@ -133,6 +133,7 @@ impl Frame {
     }
 
     /// Appends all but the body, for a writer that sends `body_bytes` from where they lie.
+    #[expect(clippy::indexing_slicing, reason = "the range was written here")]
     pub fn encode_head(&self, body_bytes: usize, out: &mut BytesMut) -> Result<(), FrameError> {
         let start = out.len();
         out.put_bytes(0, PREFIX_BYTES);

@@ -62,6 +62,7 @@ pub fn to_gzip(body: &Bytes, kind: Compression, content_bytes_max: usize) -> Res
 }
 
 /// Passes the content of a compressed body to `take`, part by part.
+#[expect(clippy::indexing_slicing, reason = "the decoder wrote that many bytes")]
 pub fn decompress(
     body: &[u8],
     kind: Compression,
@@ -132,6 +133,7 @@ fn check_content(found: usize, limit: usize) -> Result<(), FieldError> {
 }
 
 /// The same content as gzip; refused if it is damaged or longer than `content_bytes_max`.
+#[expect(clippy::indexing_slicing, reason = "the decoder read the whole envelope")]
 pub fn gzip_of_zlib(zlib: &Bytes, content_bytes_max: usize) -> Result<Bytes, FieldError> {
     let mut checksum = crc32fast::Hasher::new();
     let mut length = 0u32;
@@ -165,6 +167,7 @@ pub fn zlib_of_gzip(gzip: &[u8]) -> Option<Bytes> {
 }
 
 /// Gives the content part by part; returns how many bytes of the input it took.
+#[expect(clippy::indexing_slicing, reason = "the decoder wrote that many bytes")]
 fn inflate(
     mut stream: Decompress,
     input: &[u8],

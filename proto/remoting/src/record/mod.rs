@@ -194,6 +194,7 @@ pub fn encode_pull<'a>(
 }
 
 /// Puts the total size, which counts itself, before what `put` writes.
+#[expect(clippy::indexing_slicing, reason = "the range was written here")]
 fn put_sized(out: &mut BytesMut, put: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_i32(0);

@@ -142,6 +142,7 @@ impl Properties {
 }
 
 /// Whether the text has only a few properties, all with distinct names and with values, as that of most messages has.
+#[expect(clippy::indexing_slicing, reason = "`is_plain` checks the index")]
 fn is_plain(text: &str) -> bool {
     let mut names = [""; 8];
     text.split_terminator(VALUE_END).enumerate().all(|(index, piece)| {
