@@ -166,6 +166,8 @@ impl RunArgs {
         let mut plan = ClusterPlan::new(binary, dir);
         plan.brokers = self.nodes;
         plan.network_seed = seed;
+        // One thread selects another scheduler, in which requests cannot race.
+        plan.worker_threads = if seed.is_multiple_of(2) { 1 } else { 4 };
         plan.web = self.client.is_http();
         plan.mqtt = self.client.is_mqtt();
         plan.faulty_network = self.cluster == ClusterKind::Netns;

@@ -106,8 +106,8 @@ impl Accounts {
             if let Some(fault) = self.fault_of_arrivals(message, subscriber, arrivals) {
                 audit.add(fault, name, number, String::new());
             }
-            let ended = self.endings(message, name).next();
-            let Some(consumed) = arrivals.iter().find(|arrival| arrival.is_consumed) else {
+            let Some(consumed) = self.consumed(number, index) else {
+                let ended = self.endings(message, name, self.passed_at(number, index)).next();
                 match withheld(message, subscriber).or(ended).or(self.superseded(number)) {
                     _ if message.outcome == Outcome::Unknown => {}
                     Some(reason) => *audit.ended.entry(reason).or_default() += 1,
@@ -118,7 +118,7 @@ impl Accounts {
             audit.consumed += 1;
             if message.is_ordered
                 && message.outcome == Outcome::Acknowledged
-                && ended.is_none()
+                && self.endings(message, name, consumed.at).next().is_none()
                 && let Some((earlier, sequence)) = previous.insert(&message.key, (number, consumed.sequence))
                 && sequence > consumed.sequence
                 && self.is_order_promised(&self.messages[earlier], message, subscriber)
@@ -128,14 +128,31 @@ impl Accounts {
         }
     }
 
+    fn consumed(&self, number: usize, subscriber: usize) -> Option<&Arrival> {
+        self.arrivals.get(&(number, subscriber))?.iter().find(|arrival| arrival.is_consumed)
+    }
+
+    /// When the subscriber first consumed a message that must follow this one.
+    fn passed_at(&self, number: usize, subscriber: usize) -> Duration {
+        let message = &self.messages[number];
+        let follows = |later: &&usize| {
+            **later > number
+                && message.is_ordered
+                && self.messages[**later].outcome == Outcome::Acknowledged
+                && self.is_order_promised(message, &self.messages[**later], &self.subscribers[subscriber])
+        };
+        let later = self.by_key[&message.key].iter().filter(follows);
+        later.filter_map(|later| Some(self.consumed(*later, subscriber)?.at)).min().unwrap_or(Duration::MAX)
+    }
+
     fn fault_of_arrivals(
         &self,
         message: &Message,
         subscriber: &Subscriber,
         arrivals: &[Arrival],
     ) -> Option<Fault> {
-        let (first, name) = (arrivals.first()?, subscriber.name.as_str());
-        let has_ended = |reason| self.endings(message, name).any(|ending| ending == reason);
+        let (first, last, name) = (arrivals.first()?, arrivals.last()?, subscriber.name.as_str());
+        let has_ended = |reason| self.endings(message, name, last.at).any(|ending| ending == reason);
         match withheld(message, subscriber) {
             // The recall was in the lost tail.
             Some(Reason::Recalled) if has_ended(Reason::LostTail) => {}
@@ -173,27 +190,33 @@ impl Accounts {
 
     fn superseded(&self, number: usize) -> Option<Reason> {
         let message = &self.messages[number];
-        let may_follow = |other: &usize| *other > number || self.is_uncertain(&self.messages[*other]);
+        let may_follow =
+            |other: &usize| *other > number || self.is_uncertain(&self.messages[*other], Duration::MAX);
         (message.is_compactable && self.by_key[&message.key].iter().any(may_follow))
             .then_some(Reason::Superseded)
     }
 
     /// A send with an unknown outcome may take effect at any later time, and so may the retry of a lost one.
-    fn is_uncertain(&self, message: &Message) -> bool {
-        message.outcome == Outcome::Unknown || self.endings(message, "").next().is_some()
+    fn is_uncertain(&self, message: &Message, at: Duration) -> bool {
+        message.outcome == Outcome::Unknown || self.endings(message, "", at).next().is_some()
     }
 
     fn is_possible(&self, lookup: &Lookup) -> bool {
         let last = &self.messages[lookup.after];
         let found = self.identify(&lookup.body, &last.key).filter(|found| *found < lookup.after);
         let found = found.map(|found| &self.messages[found]).filter(|found| found.key == last.key);
-        lookup.body == last.body || self.is_uncertain(last) || found.is_some_and(|it| self.is_uncertain(it))
+        lookup.body == last.body
+            || self.is_uncertain(last, lookup.at)
+            || found.is_some_and(|it| self.is_uncertain(it, lookup.at))
     }
 
-    fn endings(&self, message: &Message, subscriber: &str) -> impl Iterator<Item = Reason> {
+    /// The reasons for which the message may have ended by the time `at`.
+    fn endings(&self, message: &Message, subscriber: &str, at: Duration) -> impl Iterator<Item = Reason> {
         let until = message.settled_at.max(message.sent_at);
         self.changes_for(message, subscriber).filter_map(move |change| match change.effect {
-            Effect::Ends(reason) if change.overlaps(message.sent_at, until) => Some(reason),
+            Effect::Ends(reason) if change.began <= at && change.overlaps(message.sent_at, until) => {
+                Some(reason)
+            }
             _ => None,
         })
     }

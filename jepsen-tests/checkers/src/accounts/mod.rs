@@ -127,6 +127,8 @@ pub enum Effect {
 pub struct Change {
     pub effect: Effect,
     pub period: Range<Duration>,
+    /// It explains nothing that a client saw before this time, even if the period has earlier messages.
+    pub began: Duration,
     /// `None` is every topic.
     pub topic: Option<&'static str>,
     pub writers: Clients,
@@ -136,7 +138,7 @@ pub struct Change {
 impl Change {
     /// Applies to all clients.
     pub fn new(effect: Effect, topic: Option<&'static str>, period: Range<Duration>) -> Self {
-        Self { effect, period, topic, writers: Clients::All, subscribers: Clients::All }
+        Self { effect, began: period.start, period, topic, writers: Clients::All, subscribers: Clients::All }
     }
 }
 
@@ -153,6 +155,7 @@ struct Arrival {
 #[derive(Debug)]
 struct Lookup {
     after: usize,
+    at: Duration,
     /// Empty if the key had no value.
     body: Vec<u8>,
 }
@@ -234,8 +237,8 @@ impl Accounts {
     }
 
     /// The writer of the message `after` has read the latest value of its key. `body` is empty if there was none.
-    pub fn look_up(&mut self, after: usize, body: Vec<u8>) {
-        self.lookups.push(Lookup { after, body });
+    pub fn look_up(&mut self, after: usize, body: Vec<u8>, at: Duration) {
+        self.lookups.push(Lookup { after, at, body });
     }
 
     pub fn change(&mut self, change: Change) {

@@ -112,7 +112,21 @@ fn changes_matter_only_between_the_events_that_they_explain() {
 fn a_key_has_its_last_acknowledged_value() {
     for (body, expected) in [("b", &[][..]), ("a", &[Fault::WrongValue]), ("", &[Fault::WrongValue])] {
         let mut accounts = two_messages(|_| {});
-        accounts.look_up(1, body.into());
+        accounts.look_up(1, body.into(), at(30));
         assert_eq!(faults(accounts, "a@0 b@1"), expected);
+    }
+}
+
+#[test]
+fn a_change_explains_nothing_that_was_seen_before_it() {
+    for (began, is_explained) in [(25, true), (55, false)] {
+        let deletion = Change::new(Effect::Ends(Reason::TopicDeleted), None, at(0)..at(60));
+        let accounts = || changed(Change { began: at(began), ..deletion.clone() });
+        for deliveries in ["b@1", "b@0 a@1", "a@0 b@1 a@2"] {
+            assert_eq!(faults(accounts(), deliveries).is_empty(), is_explained, "{deliveries}");
+        }
+        let mut accounts = accounts();
+        accounts.look_up(1, "a".into(), at(30));
+        assert_eq!(faults(accounts, "a@0").is_empty(), is_explained);
     }
 }

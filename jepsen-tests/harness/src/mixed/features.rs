@@ -126,6 +126,10 @@ pub const KNOWN_FAULTS: &[(&[Feature], &str)] = &[
     ),
 ];
 
+/// Known faults that are so rare that seeds still draw their combinations.
+pub const KNOWN_RACES: &[(&[Feature], &str)] =
+    &[(&[Spread, Grpc], "two attempts of a send that overlap five seconds after a spread are both stored")];
+
 const PROTOCOLS: [Feature; 5] = [Grpc, Remoting, Kafka, Mqtt, Http];
 
 impl Feature {

@@ -51,13 +51,14 @@ pub struct Operator {
     /// In each broker group, by topic.
     queues: BTreeMap<&'static str, u64>,
     is_spread: bool,
+    step_began: Duration,
 }
 
 impl Operator {
     pub fn new(site: Site, context: &Arc<Context>) -> Self {
         let queues = context.topics().iter().map(|topic| (topic.name(), 2)).collect();
         let (dice, is_spread) = (Dice::new(context.seed), !context.has(Feature::Spread));
-        Self { site, context: Arc::clone(context), dice, queues, is_spread }
+        Self { site, context: Arc::clone(context), dice, queues, is_spread, step_began: Duration::ZERO }
     }
 
     /// Creates the users, topics and consumer groups.
@@ -87,6 +88,7 @@ impl Operator {
     }
 
     pub async fn step(&mut self, at: Duration, feature: Feature) -> anyhow::Result<()> {
+        self.step_began = self.context.now();
         self.dice = features::dice(self.context.seed, &format!("{feature} at {at:?}"));
         // All protocols meet in `events`, so it gets at least half of the steps.
         let any = self.choose(&self.context.topics());
@@ -207,7 +209,7 @@ impl Operator {
         self.admin(&format!("topic delete {}", topic.name())).await?;
         self.create(topic).await?;
         self.apply_settings(topic).await?;
-        self.record(self.since(Duration::ZERO, Effect::Ends(Reason::TopicDeleted), topic));
+        self.record(self.end_of_backlog(Reason::TopicDeleted, topic));
         Ok(())
     }
 
@@ -230,7 +232,7 @@ impl Operator {
             (self.choose(&lease_groups(&self.context, topic)), self.choose(&["beginning", "end"]));
         self.admin(&format!("group reset {group} {} --to {to}", topic.name())).await?;
         if to == "end" {
-            let skipped = self.since(Duration::ZERO, Effect::Ends(Reason::SkippedByReset), topic);
+            let skipped = self.end_of_backlog(Reason::SkippedByReset, topic);
             self.record(Change { subscribers: Clients::Only(group), ..skipped });
         }
         Ok(())
@@ -243,7 +245,7 @@ impl Operator {
             .await?;
         self.wait(HOLD).await?;
         self.admin(&format!("topic set {} retention.ms=", topic.name())).await?;
-        let mut expired = self.since(Duration::ZERO, Effect::Ends(Reason::Expired), topic);
+        let mut expired = self.end_of_backlog(Reason::Expired, topic);
         expired.period.end -= SHORT_RETENTION;
         self.record(Change { subscribers: Clients::Except("mqtt-reader".into()), ..expired });
         Ok(())
@@ -256,7 +258,7 @@ impl Operator {
         self.hold_ban(READER, Some(topic)).await?;
         self.admin(&format!("acl delete {rule}")).await?;
         self.wait(PROPAGATION).await?;
-        let denied = self.since(Duration::ZERO, Effect::Ends(Reason::Denied), topic);
+        let denied = self.end_of_backlog(Reason::Denied, topic);
         self.record(Change { subscribers: Clients::Only("mqtt-reader".into()), ..denied });
         Ok(())
     }
@@ -373,6 +375,10 @@ impl Operator {
 
     fn since(&self, from: Duration, effect: Effect, topic: Topic) -> Change {
         Change::new(effect, Some(topic.name()), self.until_now(from))
+    }
+
+    fn end_of_backlog(&self, reason: Reason, topic: Topic) -> Change {
+        Change { began: self.step_began, ..self.since(Duration::ZERO, Effect::Ends(reason), topic) }
     }
 
     fn record(&self, change: Change) {

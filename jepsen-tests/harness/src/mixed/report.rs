@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledgermq_checkers::accounts::{Audit, Violation};
 
 use super::context::Context;
-use super::features::{Feature, Features, KNOWN_FAULTS, list};
+use super::features::{Feature, Features, KNOWN_FAULTS, KNOWN_RACES, list};
 
 const CLIENT_EVENTS_SHOWN: usize = 6;
 const PAIRS_SHOWN: usize = 20;
@@ -97,8 +97,12 @@ impl Pairs {
         if (1..=PAIRS_SHOWN).contains(&unmet.len()) {
             lines.push(format!("never met: {}", unmet.join(" ")));
         }
-        lines.push("known faults, which no seed draws:".to_owned());
-        lines.extend(KNOWN_FAULTS.iter().map(|(features, fault)| format!("  {}: {fault}", list(*features))));
+        for (heading, known) in
+            [("known faults, which no seed draws:", KNOWN_FAULTS), ("known races:", KNOWN_RACES)]
+        {
+            lines.push(heading.to_owned());
+            lines.extend(known.iter().map(|(features, fault)| format!("  {}: {fault}", list(*features))));
+        }
         lines
     }
 

@@ -234,9 +234,11 @@ impl<W: Writer> Application<W> {
             return;
         };
         match found {
-            Ok(body) => {
-                actor.context.accounts.lock().look_up(request.messages[request.messages.len() - 1].0, body)
-            }
+            Ok(body) => actor.context.accounts.lock().look_up(
+                request.messages[request.messages.len() - 1].0,
+                body,
+                actor.context.now(),
+            ),
             Err(error) => actor.failed(&error),
         }
     }
