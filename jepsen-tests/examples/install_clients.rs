@@ -1,9 +1,13 @@
 //! Fills the cache of client packages, so that no test spends its deadline on a download. `.ci/install --all` runs
-//! it. A test installs what is missing from this list by itself.
+//! it. A test installs what is missing from this list by itself. `--releases` builds the earlier releases instead.
 
 use ledgermq_jepsen_tests::installation::{go, jars, node, python};
+use ledgermq_jepsen_tests::released::{self, FIRST, FOURTH, SECOND, THIRD};
 
 fn main() -> anyhow::Result<()> {
+    if std::env::args().any(|argument| argument == "--releases") {
+        return [FIRST, SECOND, THIRD, FOURTH].into_iter().try_for_each(|it| released::binary(it).map(drop));
+    }
     for folder in ["python", "python4", "kafka/python", "mqtt"] {
         python(folder)?;
     }

@@ -104,7 +104,11 @@ fn contents(folder: &Path, files: &[&str]) -> Result<Vec<u8>> {
 }
 
 /// The folder that `install` has filled, now or for an earlier run.
-fn installation(name: &str, made_from: &[u8], install: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+pub(crate) fn installation(
+    name: &str,
+    made_from: &[u8],
+    install: impl FnOnce(&Path) -> Result<()>,
+) -> Result<PathBuf> {
     let cache = cache()?;
     let folder = cache.join(format!("{}-{:08x}", name.replace('/', "-"), fnv1a(made_from)));
     if folder.exists() {
@@ -138,7 +142,7 @@ pub fn lacks(name: &str, programs: &[&str]) -> bool {
     missing.is_some()
 }
 
-fn run(command: &mut Command) -> Result<()> {
+pub(crate) fn run(command: &mut Command) -> Result<()> {
     let output = command.output().with_context(|| format!("starting {command:?}"))?;
     if !output.status.success() {
         bail!(

@@ -1,4 +1,4 @@
-//! What an earlier release left behind: its data, and where it is at hand its binary.
+//! What an earlier release left behind: its data and its binary.
 //!
 //! `data/format-1.tar.gz` holds the three data directories of a group as release 2d514bf wrote them, with
 //! the configuration it ran by. `manifest.json` in it says what was sent: messages of every type, 70 MB in
@@ -6,7 +6,6 @@
 //! open, and a consumer group that stopped in the middle.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +15,9 @@ use ledgermq_client::{Client, ClientOptions, ConsumerOptions};
 use ledgermq_cluster::ClusterPlan;
 use serde::Deserialize;
 
-/// Where the compressed binary of a release is looked for, unless its variable is set.
+use crate::installation::{folder, installation, run};
+
+/// An optional folder of compressed binaries, which saves building them.
 const BINARY_FOLDER: &str = "../../shared/released";
 /// What should not come does not come for this long.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -82,41 +83,40 @@ pub fn unpack(plan: &mut ClusterPlan) -> Result<Manifest> {
     serde_json::from_slice(&manifest).context("manifest.json")
 }
 
-/// The binary of the release, unpacked into `folder` where need be; `None`, and lines that say so and
-/// how to get it, where it is not at hand. In CI a missing binary is an error.
-pub fn binary(release: Release, folder: &Path) -> Result<Option<PathBuf>> {
-    let Release { commit, variable } = release;
+/// The binary of the release, which is built from its commit once and then cached.
+pub fn binary(Release { commit, variable }: Release) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os(variable).map(PathBuf::from) {
         ensure!(path.is_file(), "{variable} names {}, where there is no file", path.display());
-        return Ok(Some(std::path::absolute(path)?));
+        return Ok(std::path::absolute(path)?);
     }
     let name = format!("ledgermq-{commit}-{}", std::env::consts::ARCH);
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(BINARY_FOLDER).join(&name).with_extension("zst");
-    if !packed.exists() {
-        ensure!(
-            std::env::var_os("CI").is_none(),
-            "CI must test upgrades from release {commit}: provide {}, or set {variable} to its binary",
-            packed.display()
-        );
-        // Not by `eprintln!`, whose text is kept back where a test passes.
-        writeln!(
-            std::io::stderr(),
-            "LEFT OUT: nodes of release {commit} in one group with nodes of this one, because the binary of that \
-             release is not at hand. To have it:\n  \
-             git worktree add ../ledgermq-{commit} {commit}\n  \
-             (cd ../ledgermq-{commit} && cargo build --release --package ledgermq)\n  \
-             export {variable}=$PWD/../ledgermq-{commit}/target/release/ledgermq"
-        )?;
-        return Ok(None);
-    }
-    let path = folder.join(name);
-    let status = Command::new("zstd").args(["-d", "-q"]).arg(&packed).arg("-o").arg(&path).status();
-    let status = status.with_context(|| format!("zstd, which unpacks {}", packed.display()))?;
-    ensure!(status.success(), "unpacking {} ended with {status}", packed.display());
-    let mut permissions = std::fs::metadata(&path)?.permissions();
-    std::os::unix::fs::PermissionsExt::set_mode(&mut permissions, 0o755);
-    std::fs::set_permissions(&path, permissions)?;
-    Ok(Some(path))
+    let installed = installation(&name, b"", |to| {
+        let (packed, binary) = (folder(BINARY_FOLDER).join(&name).with_extension("zst"), to.join("ledgermq"));
+        if !packed.exists() {
+            return build(commit, to)
+                .with_context(|| format!("to skip the build, set {variable} to a binary"));
+        }
+        run(Command::new("zstd").arg("-d").arg(packed).arg("-o").arg(&binary))?;
+        run(Command::new("chmod").arg("755").arg(binary))
+    })?;
+    Ok(installed.join("ledgermq"))
+}
+
+fn build(commit: &str, to: &Path) -> Result<()> {
+    eprintln!("building release {commit}, which takes several minutes");
+    let source = tempfile::tempdir_in(to)?;
+    run(Command::new("git")
+        .args(["clone", "--shared", "--no-checkout"])
+        .arg(folder(".."))
+        .arg(source.path()))?;
+    run(Command::new("git").args(["checkout", commit]).current_dir(&source))
+        .context("a shallow clone needs `git fetch --unshallow`")?;
+    run(Command::new("cargo")
+        .args(["build", "--locked", "--package", "ledgermq", "--target-dir", "target"])
+        .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "0")])
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        .current_dir(&source))?;
+    Ok(std::fs::rename(source.path().join("target/debug/ledgermq"), to.join("ledgermq"))?)
 }
 
 impl Manifest {

@@ -76,16 +76,14 @@ async fn data_of_the_first_release_reaches_a_node_with_an_empty_disk() -> Result
     bed.passed().await
 }
 
-/// Half-way through an upgrade. Without the old binary all nodes are of this release.
+/// Half-way through an upgrade.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_moved_between_nodes_of_both_releases_through_either() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let old = released::binary(released::FIRST, folder.path())?;
+    let old = released::binary(released::FIRST)?;
     let [of_new, of_old, another_old] = NODES;
     let mut bed = Bed::prepare(|plan| {
         released::unpack(plan)?;
-        plan.binaries =
-            old.iter().flat_map(|old| [of_old, another_old].map(|member| (member, old.clone()))).collect();
+        plan.binaries = [of_old, another_old].map(|member| (member, old.clone())).into();
         Ok(())
     })
     .await?;
@@ -101,11 +99,9 @@ async fn leadership_is_moved_between_nodes_of_both_releases_through_either() -> 
 }
 
 /// From the old binary to the new one and back, node by node, while the unmodified SDK sends and receives.
-/// Without the old binary the nodes are only started again, on its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_rolled_to_this_release_and_back_without_a_failed_send() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let old = released::binary(released::FIRST, folder.path())?;
+    let old = released::binary(released::FIRST)?;
     let Some(interpreter) = interpreter()? else {
         eprintln!("left out: this machine has no python3");
         return Ok(());
@@ -114,7 +110,7 @@ async fn a_running_cluster_is_rolled_to_this_release_and_back_without_a_failed_s
     let mut bed = Bed::prepare(|plan| {
         manifest = Some(released::unpack(plan)?);
         plan.broker_settings.push("topics.auto_create=true".to_owned());
-        plan.binaries = old.iter().flat_map(|old| NODES.map(|member| (member, old.clone()))).collect();
+        plan.binaries = NODES.map(|member| (member, old.clone())).into();
         Ok(())
     })
     .await?;
@@ -143,21 +139,19 @@ async fn a_cluster_of_the_fourth_release_is_rolled_to_this_one_and_back_without_
 
 /// The cluster has two broker groups and a nameserver.
 async fn roll_cluster_created_by(release: Release, feature_level: u64) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let Some(old) = released::binary(release, folder.path())? else { return Ok(()) };
+    let old = released::binary(release)?;
     let Some(interpreter) = interpreter()? else {
         eprintln!("left out: this machine has no python3");
         return Ok(());
     };
     let mut bed = Bed::make(|plan| (plan.binary, plan.groups) = (old.clone(), 2)).await?;
-    roll_and_back(&mut bed, &interpreter, Some(old)).await?;
+    roll_and_back(&mut bed, &interpreter, old).await?;
     ensure!(level(&bed)? == Some(feature_level), "only an operator raises the feature level");
     bed.passed().await
 }
 
 /// Restarts every member with this release and then with `old`. No send may fail, and no message may be lost.
-async fn roll_and_back(bed: &mut Bed, interpreter: &Path, old: Option<PathBuf>) -> Result<()> {
-    let releases: Vec<_> = [Some(binary()?), old.clone()].into_iter().flatten().collect();
+async fn roll_and_back(bed: &mut Bed, interpreter: &Path, old: PathBuf) -> Result<()> {
     let mut load = RecordedProcess::python_load(
         interpreter,
         &LoadPlan {
@@ -171,7 +165,7 @@ async fn roll_and_back(bed: &mut Bed, interpreter: &Path, old: Option<PathBuf>) 
         },
     )?;
     let mut restarted_at = Vec::new();
-    for release in releases {
+    for release in [binary()?, old] {
         for member in bed.cluster.members().collect::<Vec<_>>() {
             load.wait_acks(200, WITHIN)?;
             restarted_at.push(monotonic_s());
@@ -184,8 +178,7 @@ async fn roll_and_back(bed: &mut Bed, interpreter: &Path, old: Option<PathBuf>) 
     let events = load.finish()?;
     let verdict = judge(&events);
     println!(
-        "rolled {}: {verdict:?}; gaps {:?}",
-        if old.is_some() { "there and back" } else { "within this release" },
+        "rolled there and back: {verdict:?}; gaps {:?}",
         Distribution::of(&gaps_ms(&events, &restarted_at))
     );
     ensure!(verdict.is_clean(), "{verdict:?}");
