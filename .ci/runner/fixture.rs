@@ -3,10 +3,6 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-fn is_first_attempt() -> bool {
-    std::fs::File::create_new("attempted").is_ok()
-}
-
 #[test]
 fn passes() {}
 
@@ -34,8 +30,6 @@ fn starts_a_daemon() -> std::io::Result<()> {
 }
 
 #[test]
-fn fails_at_first() -> std::io::Result<()> {
-    let failure = std::fs::read_to_string("failure")?;
-    assert!(!is_first_attempt(), "{failure}");
-    Ok(())
+fn fails_at_first() {
+    assert!(std::fs::File::create_new("attempted").is_err(), "the first attempt");
 }

@@ -37,7 +37,7 @@ class History:
     def record(self, run: Run, summary: list[str]) -> None:
         """A test counts as failed until a run passes it, so running other tests does not forget it."""
         write_lines(run.logs / "summary.txt", summary)
-        files = [str(attempt.files) for result in run.results for attempt in result.attempts if attempt.files]
+        files = [str(result.attempt.files) for result in run.results if result.attempt and result.attempt.files]
         write_lines(run.logs / "files.txt", files)
         selected = {result.test.id for result in run.results}
         passed = {result.test.id for result in run.results if result.passed}

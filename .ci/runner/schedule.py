@@ -1,4 +1,4 @@
-"""Runs tests in parallel, and then repeats, one at a time, the failures that a busy machine can explain."""
+"""Runs tests in parallel, each of them once."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
-from . import failures, processes, tiers
+from . import processes, tiers
 from .catalog import Test
 from .processes import Attempt
 
@@ -22,13 +22,12 @@ SEED_VARIABLES = ["PROPTEST_RNG_SEED", "LEDGERMQ_FUZZ_SEED", "LEDGERMQ_SIM_FRESH
 @dataclass
 class Result:
     test: Test
-    # Empty if the run stopped before this test.
-    attempts: list[Attempt] = field(default_factory=list)
-    not_repeated: str | None = None
+    # None if the run stopped before this test.
+    attempt: Attempt | None = None
 
     @property
     def passed(self) -> bool:
-        return bool(self.attempts) and self.attempts[-1].status == 0
+        return self.attempt is not None and self.attempt.status == 0
 
 
 class Run:
@@ -48,48 +47,29 @@ class Run:
         limit.daemon = True
         limit.start()
         cores = os.cpu_count() or 1
-        # Computation has a phase of its own, because it would starve the timers of the other tests.
-        for is_seeded, at_once in (True, cores), (False, min(cores + 1, REAL_TIME_AT_ONCE_MAX)):
-            phase = [result for result in self.results if tiers.is_seeded(result.test) == is_seeded]
+        for is_cpu_bound, at_once in (True, cores), (False, min(cores + 1, REAL_TIME_AT_ONCE_MAX)):
+            phase = [result for result in self.results if tiers.matches(result.test, tiers.CPU_BOUND) == is_cpu_bound]
             phase.sort(key=lambda result: not tiers.matches(result.test, tiers.LONG))
             with ThreadPoolExecutor(at_once) as pool:
-                list(pool.map(self._first_attempt, phase))
-        for result in self.results:
-            if result.attempts and not result.passed and not self.stop.is_set():
-                self._repeat(result)
+                list(pool.map(self._run, phase))
         limit.cancel()
         self.seconds = time.monotonic() - started
 
     def log_of(self, test: Test) -> Path:
         return self.logs / f"{test.program.replace('/', '.')}.log"
 
-    def _first_attempt(self, result: Result) -> None:
+    def _run(self, result: Result) -> None:
         if self.stop.is_set():
             return
-        self._attempt(result)
-        program = result.test.program
-        with self._lock:
-            if not result.passed:
-                print(f"failed  {result.test.id}", flush=True)
-            self._remaining[program] -= 1
-            if not self._remaining[program]:
-                own = [other for other in self.results if other.test.program == program]
-                passed, seconds = sum(other.passed for other in own), sum(other.attempts[0].seconds for other in own)
-                print(f"{passed:>4} of {len(own):<4} {seconds:>6.1f} s  {program}", flush=True)
-
-    def _repeat(self, result: Result) -> None:
-        if tiers.is_seeded(result.test):
-            result.not_repeated = "it uses no real timers"
-        else:
-            result.not_repeated = failures.reason_not_to_repeat(result.test.id, result.attempts[0])
-        if not result.not_repeated:
-            print(f"repeating {result.test.id}", flush=True)
-            self._attempt(result)
-
-    def _attempt(self, result: Result) -> None:
         test, variables = result.test, dict.fromkeys(SEED_VARIABLES, str(self.seed))
-        attempt = processes.run(test.command, test.cwd, variables, self.tier.test_limit_s, self.stop)
-        result.attempts.append(attempt)
+        attempt = result.attempt = processes.run(test.command, test.cwd, variables, self.tier.test_limit_s, self.stop)
         status = "killed" if attempt.status is None else f"status {attempt.status}"
         with self._lock, self.log_of(test).open("a", encoding="utf-8") as log:
             log.write(f"==== {test.id}: {status} after {attempt.seconds:.1f} s\n{attempt.output}\n")
+            if not result.passed:
+                print(f"failed  {test.id}", flush=True)
+            self._remaining[test.program] -= 1
+            if not self._remaining[test.program]:
+                own = [other.attempt for other in self.results if other.test.program == test.program and other.attempt]
+                passed, seconds = sum(other.status == 0 for other in own), sum(other.seconds for other in own)
+                print(f"{passed:>4} of {len(own):<4} {seconds:>6.1f} s  {test.program}", flush=True)

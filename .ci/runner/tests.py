@@ -24,10 +24,9 @@ class RunnerTest(unittest.TestCase):
         source = Path(__file__).with_name("fixture.rs")
         subprocess.run(["rustc", "--edition=2024", "--test", source, "-o", cls.executable], check=True)
 
-    def execute(self, *names, program="fixture", failure="", **limits):
-        cwd = Path(tempfile.mkdtemp(dir=self.directory))
-        (cwd / "failure").write_text(failure)
-        tests = {test.name: test for test in catalog.tests_of(program, self.executable, cwd)}
+    def execute(self, *names, cwd=None, **limits):
+        cwd = cwd or Path(tempfile.mkdtemp(dir=self.directory))
+        tests = {test.name: test for test in catalog.tests_of("fixture", self.executable, cwd)}
         run = Run([tests[name] for name in names], replace(tiers.GATE, **limits), 7, cwd)
         with redirect_stdout(io.StringIO()):
             run.execute()
@@ -50,7 +49,7 @@ class RunnerTest(unittest.TestCase):
 
     def test_a_hung_test_is_killed_with_its_children_and_its_output_is_shown(self):
         _, page = self.execute("hangs", test_limit_s=3)
-        self.assertIn("FAILED fixture::hangs\n    killed at its deadline of 3 s; not repeated", page)
+        self.assertIn("FAILED fixture::hangs\n    killed at its deadline of 3 s", page)
         self.assert_process_ended(page)
 
     def test_the_run_stops_at_its_limit(self):
@@ -60,30 +59,13 @@ class RunnerTest(unittest.TestCase):
 
     def test_a_passed_test_leaves_no_daemon_and_no_directory(self):
         run, _ = self.execute("starts_a_daemon")
-        output = run.results[0].attempts[0].output
+        output = run.results[0].attempt.output
         self.assert_process_ended(output)
         self.assertFalse(Path(re.search(r"directory (.*)", output)[1]).exists())
 
-    def test_a_flaky_test_passes_and_is_listed_with_its_first_failure(self):
-        for program, failure in ("fixture", "it took 11 s"), ("cli/access", "waited 30s for a leader"):
-            run, page = self.execute("fails_at_first", program=program, failure=failure)
-            self.assertTrue(run.results[0].passed, page)
-            self.assertIn(f"FLAKY {program}::fails_at_first", page)
-            self.assertIn(failure, page)
-
-    def test_failures_of_safety_and_of_seeded_tests_are_never_repeated(self):
-        for program, failure in [
-            ("fixture", "to be committed and never consumed: [4]"),
-            ("fixture", "7 was lost after HaNotAvailable"),
-            ("fixture", "7 came twice"),
-            ("fixture", "7 and 8 are out of order"),
-            ("fixture", "assertion `left == right` failed\n  left: [1, 3]\n right: [1, 2, 3]"),
-            ("fixture", "alice has no permission"),
-            ("cli/access", "it succeeded"),
-            ("raft-store/log", "waited 30s for a leader"),
-        ]:
-            _, page = self.execute("fails_at_first", program=program, failure=failure)
-            self.assertIn("0 passed, 1 failed", page, failure)
+    def test_a_failed_test_is_never_repeated(self):
+        _, page = self.execute("fails_at_first")
+        self.assertIn("0 passed, 1 failed", page)
 
     def test_a_missing_prerequisite_is_reported(self):
         _, page = self.execute("lacks_a_tool")
@@ -92,12 +74,12 @@ class RunnerTest(unittest.TestCase):
 
     def test_a_failure_is_remembered_until_the_test_passes(self):
         history = History(self.directory)
-        history.record(self.execute("fails_at_first", failure="lost")[0], [])
+        history.record(self.execute("fails_at_first", cwd=self.directory)[0], [])
         history.record(self.execute("passes")[0], [])
         self.assertEqual(history.failed(), {"fixture::fails_at_first"})
-        history.record(self.execute("fails_at_first")[0], [])
+        history.record(self.execute("fails_at_first", cwd=self.directory)[0], [])
         self.assertEqual(history.failed(), set())
 
-    def test_a_new_program_is_not_in_the_gate(self):
-        for program, expected in ("raft-store/log", True), ("raft-store/log_new", False):
+    def test_a_new_program_is_in_the_gate(self):
+        for program, expected in ("jepsen-tests/chaos", False), ("jepsen-tests/chaos_new", True):
             self.assertEqual(tiers.in_gate(catalog.Test(program, "test", [], self.directory)), expected)
