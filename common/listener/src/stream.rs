@@ -3,6 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,12 +19,15 @@ use tonic::transport::server::Connected;
 
 use crate::authority::AuthorityRepairStream;
 
+const TRACKED_UNSENT_BYTES_MAX: u32 = 256 * 1024;
+
 /// One client connection, past its handshake.
 #[derive(Debug)]
 pub struct ClientStream {
     io: AuthorityRepairStream<Transport>,
     info: ClientConnectInfo,
     resets_when_killed: bool,
+    written_bytes: Option<Arc<AtomicU64>>,
     /// Tells those who hold the info that the connection has ended.
     _ends: DropGuard,
     /// The connection counts against the port's limit for as long as this lives.
@@ -61,7 +66,7 @@ impl ClientStream {
         slot: OwnedSemaphorePermit,
     ) -> Self {
         let ends = info.ended.clone().drop_guard();
-        Self { io, info, resets_when_killed: false, _ends: ends, _slot: slot }
+        Self { io, info, resets_when_killed: false, written_bytes: None, _ends: ends, _slot: slot }
     }
 
     /// What the client began with, as long as nobody has read it.
@@ -98,6 +103,19 @@ impl ClientStream {
         let _ = self.socket().set_tcp_notsent_lowat(bytes);
         #[cfg(not(target_os = "linux"))]
         let _ = bytes;
+    }
+
+    /// Counts the bytes that are written from now on, which then follow what the client reads.
+    pub fn track_written_bytes(&mut self) -> Arc<AtomicU64> {
+        self.limit_unsent_bytes(TRACKED_UNSENT_BYTES_MAX);
+        Arc::clone(self.written_bytes.get_or_insert_default())
+    }
+
+    fn count_written(&self, bytes: usize) -> usize {
+        if let Some(written) = &self.written_bytes {
+            written.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+        bytes
     }
 
     /// Costs a file descriptor.
@@ -141,4 +159,4 @@ impl AsyncRead for ClientStream {
     }
 }
 
-crate::delegate_writes!(for ClientStream => io);
+crate::delegate_writes!(for ClientStream => io, then count_written);

@@ -25,6 +25,8 @@ pub const CONNECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const NODE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// What a message takes in a response besides its body and properties.
 const MESSAGE_OVERHEAD_BYTES: usize = 512;
+/// More than the keep-alive frames of a connection whose responses are not read.
+const PROGRESS_BYTES_MIN: u64 = 128 * 1024;
 
 /// The budget that all connections of a node share.
 #[derive(Debug)]
@@ -121,14 +123,17 @@ impl ResponseBudget {
         }
     }
 
-    /// Resolves once the connection has held bytes for `period` or up to twice as long, without a new response.
-    pub async fn stalled(&self, period: Duration) {
+    /// Resolves once the connection has held bytes for `period` or up to twice as long, without a new response and
+    /// without progress in writing.
+    pub async fn stalled(&self, period: Duration, written_bytes: &AtomicU64) {
         loop {
             let charges = self.charges.load(Ordering::Relaxed);
             let held = || self.connection.available_permits() < CONNECTION_BYTES_MAX;
             let held_before = held();
+            let written_before = written_bytes.load(Ordering::Relaxed);
             sleep(period).await;
-            if held_before && held() && self.charges.load(Ordering::Relaxed) == charges {
+            let is_reading = written_bytes.load(Ordering::Relaxed) - written_before >= PROGRESS_BYTES_MIN;
+            if !is_reading && held_before && held() && self.charges.load(Ordering::Relaxed) == charges {
                 return;
             }
         }
@@ -224,8 +229,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_connection_with_unread_bytes_counts_as_stalled() {
         let (budget, period) = (NodeBudget::default().for_connection(), Duration::from_secs(1));
-        assert!(timeout_at(soon(), budget.stalled(period)).await.is_err());
+        assert!(timeout_at(soon(), budget.stalled(period, &AtomicU64::new(0))).await.is_err());
         let _unread = budget.reserve(1, soon()).await.unwrap();
-        assert!(timeout_at(soon(), budget.stalled(period)).await.is_ok());
+        assert!(timeout_at(soon(), budget.stalled(period, &AtomicU64::new(0))).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_of_one_large_response_is_not_stalled() {
+        for (bytes_per_second, is_stalled) in [(15_000, false), (17, true)] {
+            let (budget, written) = (NodeBudget::default().for_connection(), AtomicU64::new(0));
+            let _unread = budget.reserve(8 * MIB, soon()).await.unwrap();
+            let reads = async {
+                for _ in 0..300 {
+                    sleep(Duration::from_secs(1)).await;
+                    written.fetch_add(bytes_per_second, Ordering::Relaxed);
+                }
+            };
+            tokio::select! {
+                () = reads => assert!(!is_stalled),
+                () = budget.stalled(Duration::from_secs(60), &written) => assert!(is_stalled),
+            }
+        }
     }
 }

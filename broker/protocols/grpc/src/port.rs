@@ -82,10 +82,10 @@ impl Front {
 async fn serve_connection(
     front: Arc<Front>,
     routes: Routes,
-    stream: ClientStream,
+    mut stream: ClientStream,
     leaving: CancellationToken,
 ) {
-    let info = stream.info().clone();
+    let (info, written_bytes) = (stream.info().clone(), stream.track_written_bytes());
     let (stream, flusher) = coalescing(stream);
     let budget = Arc::new(front.edge.consumer().response_budget());
     let peer = info.peer_addr;
@@ -94,7 +94,7 @@ async fn serve_connection(
         ended = flusher.drive(serve_streams(stream, calls, leaving)) => {
             tracing::debug!(?ended, "a client's connection ended");
         }
-        () = budget.stalled(UNREAD_TIME) => {
+        () = budget.stalled(UNREAD_TIME, &written_bytes) => {
             tracing::warn!(%peer, "closed a connection that left responses unread for over {} s", UNREAD_TIME.as_secs());
         }
     }

@@ -62,7 +62,8 @@ impl Web {
     }
 }
 
-async fn serve_connection(site: Arc<Site>, stream: ClientStream, leaving: CancellationToken) {
+async fn serve_connection(site: Arc<Site>, mut stream: ClientStream, leaving: CancellationToken) {
+    let written_bytes = stream.track_written_bytes();
     let _open = site.web.0.counters.connections.increment();
     let connection = Connection::new(stream.info().clone(), site.web.edge().consumer().response_budget());
     let requests = Requests { site, connection: Arc::clone(&connection) };
@@ -73,7 +74,7 @@ async fn serve_connection(site: Arc<Site>, stream: ClientStream, leaving: Cancel
     };
     tokio::select! {
         () = served => {}
-        () = connection.budget.stalled(UNREAD_TIME) => {
+        () = connection.budget.stalled(UNREAD_TIME, &written_bytes) => {
             let (peer, seconds) = (connection.info.peer_addr, UNREAD_TIME.as_secs());
             tracing::warn!(%peer, "closed an HTTP connection that left responses unread for over {seconds} s");
         }
