@@ -121,6 +121,7 @@ fn write_digits<const DIGITS: usize>(out: &mut impl Write, number: u64) -> fmt::
     out.write_str(str::from_utf8(&digits::<DIGITS>(number)).map_err(|_| fmt::Error)?)
 }
 
+#[expect(clippy::indexing_slicing, reason = "a nibble selects one of 16 digits")]
 fn digits<const DIGITS: usize>(number: u64) -> [u8; DIGITS] {
     std::array::from_fn(|at| b"0123456789ABCDEF"[(number >> (4 * (DIGITS - 1 - at))) as usize & 15])
 }
