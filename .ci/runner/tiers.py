@@ -82,6 +82,7 @@ NOT_IN_GATE = {
         "jepsen-tests/upgrade::*_of_both_releases_*",
     ],
     "waits minutes for a timer that must outlive its segment": ["broker/server/broker::retention"],
+    "takes minutes to copy the data of every release, which the gate opens": ["jepsen-tests/stored::copies"],
     "searches for faults for minutes, or with its own random seeds": [
         "jepsen-tests/chaos",
         "jepsen-tests/chaos_suite",
