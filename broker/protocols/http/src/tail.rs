@@ -352,15 +352,16 @@ impl Tail {
         let Positions { offsets, created_ms, .. } = &mut self.positions;
         for (group, part) in ranges {
             let Ok(Part { created_ms: Some(present), .. }) = part else { continue };
-            if offsets.keys().all(|(of, _)| of != group) {
-                // An older node would reject the id.
-                if edge.router().leaders().feature_level(group) >= features::HISTORIES {
-                    created_ms.insert(group.clone(), *present);
-                }
-            } else if created_ms.get(group).is_some_and(|known| known != present) {
+            if offsets.keys().any(|(of, _)| of == group)
+                && created_ms.get(group).is_some_and(|known| known != present)
+            {
                 let detail =
                     format!("topic \"{}\" was created again; reconnect without Last-Event-ID", self.topic);
                 return Err(Problem::of(Code::IllegalOffset, detail));
+            }
+            // An older node would reject the id.
+            if edge.router().leaders().feature_level(group) >= features::HISTORIES {
+                created_ms.insert(group.clone(), *present);
             }
         }
         Ok(())
