@@ -29,7 +29,7 @@ pub struct RelayArgs {
     /// Name servers of the destination cluster. LedgerMQ's listen at `listen.remoting_nameserver`.
     #[arg(long, value_name = "NAME SERVERS")]
     to: String,
-    /// User of the source cluster, if it requires authentication.
+    /// User of the destination cluster, if it requires authentication.
     #[arg(long, value_name = "USER", requires = "to_secret_key_file")]
     to_access_key: Option<String>,
     /// File that contains the secret key for --to-access-key.
