@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ use crate::service::Services;
 /// A client that vanished without a word is noticed within interval and timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A ping waits behind earlier responses, so this much written within the timeout also counts as a sign of life.
+const KEEPALIVE_PROGRESS_BYTES: u64 = 32 * 1024;
 /// Requests one connection may have open; SDKs hold a few, load generators thousands.
 const CONNECTION_STREAMS_MAX: u32 = 16_384;
 /// A process that stood still finds all the calls its clients gave up meanwhile. With the default of 20 it would
@@ -91,7 +93,7 @@ async fn serve_connection(
     let peer = info.peer_addr;
     let calls = Calls::new(front, routes, info, Arc::clone(&budget));
     tokio::select! {
-        ended = flusher.drive(serve_streams(stream, calls, leaving)) => {
+        ended = flusher.drive(serve_streams(stream, calls, leaving, &written_bytes)) => {
             tracing::debug!(?ended, "a client's connection ended");
         }
         () = budget.stalled(UNREAD_TIME, &written_bytes) => {
@@ -104,6 +106,7 @@ async fn serve_streams(
     stream: Coalescing<ClientStream>,
     mut calls: Calls,
     leaving: CancellationToken,
+    written_bytes: &AtomicU64,
 ) -> Result<(), h2::Error> {
     let mut connection = h2::server::Builder::new()
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
@@ -117,7 +120,7 @@ async fn serve_streams(
         .handshake::<_, Bytes>(stream)
         .await?;
     let is_heard = AtomicBool::new(false);
-    let mut silence = pin!(silence(connection.ping_pong().expect("taken once"), &is_heard));
+    let mut silence = pin!(silence(connection.ping_pong().expect("taken once"), &is_heard, written_bytes));
     let mut leaving = pin!(leaving.cancelled().fuse());
     poll_fn(|context| {
         if silence.as_mut().poll(context).is_ready() {
@@ -140,14 +143,16 @@ async fn serve_streams(
     .await
 }
 
-/// Resolves when neither a request nor the response to a ping arrives in time.
-async fn silence(mut pings: PingPong, is_heard: &AtomicBool) {
+/// Resolves when neither a request nor the response to a ping arrives in time, and the client reads nothing.
+async fn silence(mut pings: PingPong, is_heard: &AtomicBool, written_bytes: &AtomicU64) {
     loop {
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
         is_heard.store(false, Ordering::Relaxed);
         let mut pong = pin!(pings.ping(Ping::opaque()));
+        let mut written = written_bytes.load(Ordering::Relaxed);
         while tokio::time::timeout(KEEPALIVE_TIMEOUT, &mut pong).await.is_err() {
-            if !is_heard.swap(false, Ordering::Relaxed) {
+            let before = std::mem::replace(&mut written, written_bytes.load(Ordering::Relaxed));
+            if !is_heard.swap(false, Ordering::Relaxed) && written - before < KEEPALIVE_PROGRESS_BYTES {
                 return;
             }
         }
