@@ -94,6 +94,8 @@ fn a_tail_that_resumes_behind_the_retention_is_told_of_the_gap() {
     let http = Http::of(&cluster.nodes[0]);
     http.request("PUT", "/v1/topics/orders?queues=1", "").ok();
     http.send("orders", "", "expires");
+    let after = http.events("GET", "/v1/topics/orders/events?from=beginning").message().id;
+    assert!(after.starts_with("g~") && after.ends_with("/0:1"), "{after}");
     http.request("PUT", "/v1/topics/orders/retention?retention_ms=1000", "").ok();
     let first_offset = || http.get("/v1/topics/orders").ok()["queues"][0]["min_offset"].clone();
     crate::support::eventually("the message to expire", || (first_offset() == "1").then_some(()));
@@ -102,7 +104,7 @@ fn a_tail_that_resumes_behind_the_retention_is_told_of_the_gap() {
         .events("GET", "/v1/topics/orders/events")
         .next()
         .expect("an event");
-    assert_eq!((gap.name.as_str(), gap.id.as_str()), ("gap", "g/0:1"));
+    assert_eq!((gap.name.as_str(), gap.id.as_str()), ("gap", after.as_str()));
     assert_eq!(gap.data, json!({ "broker_group": "g", "queue": 0, "from_offset": 0, "to_offset": 1 }));
 }
 
