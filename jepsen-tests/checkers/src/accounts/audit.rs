@@ -151,11 +151,11 @@ impl Accounts {
         subscriber: &Subscriber,
         arrivals: &[Arrival],
     ) -> Option<Fault> {
-        let (first, last, name) = (arrivals.first()?, arrivals.last()?, subscriber.name.as_str());
-        let has_ended = |reason| self.endings(message, name, last.at).any(|ending| ending == reason);
+        let (first, name) = (arrivals.first()?, subscriber.name.as_str());
+        let has_ended = |reason, at| self.endings(message, name, at).any(|ending| ending == reason);
         match withheld(message, subscriber) {
             // The recall was in the lost tail.
-            Some(Reason::Recalled) if has_ended(Reason::LostTail) => {}
+            Some(Reason::Recalled) if has_ended(Reason::LostTail, first.at) => {}
             Some(_) => return Some(Fault::NotOwed),
             None => {}
         }
@@ -166,17 +166,20 @@ impl Accounts {
         if bans.any(|ban| ban.encloses(message.sent_at, first.at)) {
             return Some(Fault::Unauthorized);
         }
-        // A recovery repeats what was in the lost tail, and a new topic does not know the sends to its predecessor.
+        // A recovery repeats what was in the lost tail, also if a consumer still holds the lost copy in its buffer.
+        // A new topic does not know the sends to its predecessor.
         let located: Vec<_> = arrivals.iter().filter(|arrival| arrival.position.is_some()).collect();
         let is_duplicated = located.windows(2).any(|pair| {
             let mut tails = self.changes_with(Effect::Ends(Reason::LostTail), message, name);
-            pair[0].position != pair[1].position && !tails.any(|tail| tail.overlaps(pair[0].at, pair[1].at))
+            pair[0].position != pair[1].position
+                && !tails.any(|tail| tail.overlaps(pair[0].at, pair[1].at))
+                && !has_ended(Reason::LostTail, pair[1].at)
+                && !has_ended(Reason::TopicDeleted, pair[1].at)
         });
         // Every queue that has a key gets a copy of its tombstone.
         let is_copied =
             message.body.is_empty() && self.changes_with(Effect::MovesKeys, message, name).next().is_some();
-        (is_duplicated && message.is_idempotent && !is_copied && !has_ended(Reason::TopicDeleted))
-            .then_some(Fault::Duplicated)
+        (is_duplicated && message.is_idempotent && !is_copied).then_some(Fault::Duplicated)
     }
 
     fn is_order_promised(&self, earlier: &Message, later: &Message, subscriber: &Subscriber) -> bool {
