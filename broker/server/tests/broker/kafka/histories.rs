@@ -127,6 +127,8 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
         admin(node, "POST", &path, &json!({ "max": 1, "wait_ms": 10_000, "invisible_ms": 600_000 }))["messages"][0].take()
     };
     append(node, 1, &["kept"]);
+    let first_id = resume(node, "g/0:0");
+    let part = first_id.strip_suffix("/0:0").expect("a position");
     receive(node);
     let mut member = Member::at(Client::of(node));
     member.take_group();
@@ -160,8 +162,8 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
         assert_eq!(member.committed(TOPIC, 0), stored, "loss");
     }
 
-    assert_eq!(resume(node, "g/0:3"), format!("g@{new}/0:1"), "loss");
-    assert_eq!(resume(node, &format!("g@{new}/0:3")), format!("g@{new}/0:3"));
+    assert_eq!(resume(node, "g/0:3"), format!("{part}@{new}/0:1"), "loss");
+    assert_eq!(resume(node, &format!("{part}@{new}/0:3")), format!("{part}@{new}/0:3"));
 
     let leased = receive(node);
     assert_ne!(leased["message_id"], lost["message_id"]);
