@@ -145,7 +145,7 @@ pub fn search(calls: &[Call], steps_max: u64) -> Search {
     calls.sort_by_key(|call| (!call.is_due(), call.invoked, call.returned));
     let due: usize = calls.iter().filter(|call| call.is_due()).count();
     let mut placed: Placed = vec![0; calls.len().div_ceil(64)];
-    let mut seen: HashSet<(Placed, Option<i64>)> = HashSet::new();
+    let mut seen = HashSet::new();
     let mut path: Vec<Frame> = Vec::new();
     let (mut state, mut done, mut from, mut steps) = (None, 0, 0, 0u64);
     // When the last of the placed operations was invoked.
@@ -190,6 +190,14 @@ pub fn search(calls: &[Call], steps_max: u64) -> Search {
                 call += 1;
                 continue;
             };
+            // An operation that need not be placed is superfluous unless the next one depends on it.
+            if path
+                .last()
+                .is_some_and(|last| last.call >= due && candidate.op.apply(last.state_before) == applied)
+            {
+                call += 1;
+                continue;
+            }
             placed[call / 64] |= 1 << (call % 64);
             let is_new = {
                 // Whether an optional one was placed makes no difference once its time is over.
@@ -199,7 +207,7 @@ pub fn search(calls: &[Call], steps_max: u64) -> Search {
                 }) {
                     key[over / 64] |= 1 << (over % 64);
                 }
-                seen.insert((key, next))
+                seen.insert((key, next, (call >= due).then_some(state)))
             };
             if is_new {
                 path.push(Frame { call, state_before: state, latest_before: latest });

@@ -99,3 +99,12 @@ fn a_search_that_is_too_long_says_so() {
     assert_eq!(search(&impossible, 10_000), Search::GivenUp);
     assert_eq!(search(&vec![impossible[0]; 5_000], u64::MAX), Search::GivenUp, "too many for one key");
 }
+
+#[test]
+fn a_stale_read_is_found_among_many_writes_of_unknown_outcome() {
+    let mut calls = Vec::from_iter((10..50).map(|value| Call::new(RegisterOp::Write(value), 0, u64::MAX)));
+    calls.push(Call::new(RegisterOp::Write(1), 1, 2));
+    calls.push(Call::new(RegisterOp::Write(2), 3, 4));
+    calls.push(Call::new(RegisterOp::Read(Some(1)), 5, 6));
+    assert_eq!(search(&calls, 100_000), Search::NotLinearizable);
+}
