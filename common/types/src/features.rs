@@ -123,6 +123,9 @@ pub const PRODUCERS: FeatureLevel = FeatureLevel::new(3);
 /// A recovery or restore records where each queue ended (`broker/state/src/applied/histories.rs`).
 pub const HISTORIES: FeatureLevel = FeatureLevel::new(4);
 
+/// The home group records where all logs ended at one instant (`broker/admin/src/cuts.rs`).
+pub const CUTS: FeatureLevel = FeatureLevel::new(4);
+
 /// The end of a transaction can begin the next epoch of its producer, which also outlasts a timeout
 /// (`broker/state/src/applied/kafka/producers/coordinator.rs`).
 pub const TRANSACTION_EPOCHS: FeatureLevel = FeatureLevel::new(4);
