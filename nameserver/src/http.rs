@@ -3,7 +3,7 @@
 //! | Path | Answer |
 //! |---|---|
 //! | `/livez` | 200 while the process runs its event loop |
-//! | `/readyz` | 200 when every group of the cluster has registered and users can authenticate; else 503 with the reasons as JSON |
+//! | `/readyz` | 200 when the groups of the cluster are known and users can authenticate; else 503 with the reasons as JSON |
 //! | `/metrics` | Prometheus text |
 
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::guard::Health;
+use ledgermq_edge::request::topology::Topology as _;
 use ledgermq_listener::ServedCertificate;
 use ledgermq_monitoring::{Exposition, metrics};
 use ledgermq_peers::PeerTls;
@@ -44,8 +45,9 @@ pub(crate) async fn serve(
 }
 
 async fn readyz(State(shown): State<Shown>) -> impl IntoResponse {
-    let Health { reasons, mut warnings } = shown.guard.health();
-    let reasons = [shown.registry.missing(), reasons].concat();
+    let Health { mut reasons, mut warnings } = shown.guard.health();
+    let list = if shown.registry.cluster().is_some() { &mut warnings } else { &mut reasons };
+    list.extend(shown.registry.missing());
     let unauthenticated = shown.registry.unauthenticated();
     if !unauthenticated.is_empty() && !shown.guard.keys().is_empty() {
         warnings.push(format!(

@@ -3,8 +3,9 @@
 //! | Rule | Reason |
 //! |---|---|
 //! | a lower term never replaces a higher one | a deposed leader may not know yet that it is one |
-//! | an entry is forgotten when it was not renewed for the expiry time | a group that was removed must go |
+//! | an entry is forgotten when it was not renewed for the expiry time, or is silent and named by no other leader | a group that was removed must go |
 //! | the cluster is known once every group that any leader names has registered | a partial route sends producers to a part of the queues |
+//! | after [`SILENT_AFTER`], a group that has not registered is listed without members | only the requests that need it must wait |
 //! | topics of the former leader stay until the new one's list arrives | they are the same group's, and routes must not flicker |
 //! | a topic that an incomplete list lacks is looked up on the leader (`topic_lists.rs`) | a million topics arrive in many pages |
 //! | an authenticated broker overrides an unauthenticated one (`trust.rs`) | clients reach the same port |
@@ -21,7 +22,7 @@ use async_trait::async_trait;
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::names::{NameError, excerpt};
 use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, NodeId, Term, TopicName};
-use ledgermq_edge::metadata::registry_client::{NODE_PROOF, signed_fields};
+use ledgermq_edge::metadata::registry_client::{HEARTBEAT_INTERVAL, NODE_PROOF, signed_fields};
 use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
 use ledgermq_edge::request::{ConsumerGroupDescription, Leadership};
@@ -45,6 +46,8 @@ pub const GROUPS_MAX: usize = 1_024;
 pub const MEMBERS_MAX: usize = 64;
 const ADDRESS_BYTES_MAX: usize = 300;
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
+/// Every live leader registers within this time.
+const SILENT_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 /// How often entries are looked at for expiry.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -71,6 +74,8 @@ struct Entries {
     cluster: String,
     groups: BTreeMap<GroupName, Entry>,
     trusted: Trusted,
+    /// Since when `groups` has not been empty.
+    since: Option<Instant>,
 }
 
 struct Entry {
@@ -80,6 +85,7 @@ struct Entry {
     term: Term,
     leader: NodeId,
     cluster_groups: BTreeSet<GroupName>,
+    group_ids: BTreeMap<GroupName, GroupId>,
     auto_create_topics: bool,
     default_queues: u32,
     /// Term and version of the last registration that had topics; an entry without one is not complete.
@@ -94,7 +100,6 @@ struct Known {
     identities: BTreeMap<GroupName, GroupIdentity>,
     auto_create_topics: bool,
     default_queues: u32,
-    /// Why `cluster` is `None`.
     missing: Vec<String>,
 }
 
@@ -215,6 +220,7 @@ impl Registry {
             term: told.term,
             leader: told.leader,
             cluster_groups: told.cluster_groups,
+            group_ids: told.group_ids,
             auto_create_topics: told.auto_create_topics,
             default_queues: told.default_queues,
             topics_version,
@@ -223,7 +229,7 @@ impl Registry {
         let mut changed = applied == Some(true) || held.is_none_or(|held| !held.tells_the_same(&entry));
         let topics_wanted = topics_version != Some(version);
         if is_authenticated {
-            let Entries { cluster, groups, trusted } = &mut *entries;
+            let Entries { cluster, groups, trusted, .. } = &mut *entries;
             trusted.learn(&told.cluster, &entry.cluster_groups, &entry.view);
             let before = groups.len();
             groups.retain(|_, held| {
@@ -232,8 +238,11 @@ impl Registry {
             changed |= groups.len() != before;
         }
         entries.cluster = told.cluster;
+        if entries.groups.is_empty() {
+            entries.since = Some(Instant::now());
+        }
         entries.groups.insert(group, entry);
-        if changed {
+        if changed || self.cluster().is_none() {
             self.publish(&entries);
         }
         self.counters.accepted.fetch_add(1, Ordering::Relaxed);
@@ -255,7 +264,7 @@ impl Registry {
         }
     }
 
-    /// Why requests are held; empty when the cluster is known.
+    /// Describes the registrations that are missing.
     pub fn missing(&self) -> Vec<String> {
         self.known.load().missing.clone()
     }
@@ -274,8 +283,14 @@ impl Registry {
 
     fn forget_expired(&self, entries: &mut Entries) {
         let before = entries.groups.len();
+        let (live, silent): (Vec<_>, Vec<_>) =
+            entries.groups.values().partition(|entry| entry.renewed_at.elapsed() < SILENT_AFTER);
+        let is_removed = |group: &GroupName| {
+            !live.is_empty() && live.iter().all(|entry| !entry.cluster_groups.contains(group))
+        };
+        let removed = Vec::from_iter(silent.iter().map(|entry| entry.view.name.clone()).filter(is_removed));
         entries.groups.retain(|group, entry| {
-            let fresh = entry.renewed_at.elapsed() < self.expiry;
+            let fresh = entry.renewed_at.elapsed() < self.expiry && !removed.contains(group);
             if !fresh {
                 info!(%group, term = %entry.term, "registration expired");
             }
@@ -292,18 +307,21 @@ impl Registry {
         let expected: BTreeSet<&GroupName> =
             entries.groups.values().flat_map(|entry| &entry.cluster_groups).collect();
         let mut missing: Vec<String> = expected
-            .into_iter()
+            .iter()
+            .copied()
             .filter(|group| entries.groups.get(*group).is_none_or(|entry| entry.topics_version.is_none()))
             .map(|group| format!("group {group} has not registered"))
             .collect();
         if entries.groups.is_empty() {
             missing.push("no group has registered".to_owned());
         }
-        let cluster = missing.is_empty().then(|| {
-            let groups =
-                entries.groups.iter().map(|(name, entry)| (name.clone(), entry.view.clone())).collect();
-            Arc::new(ClusterView { name: entries.cluster.clone(), groups })
-        });
+        let has_waited =
+            !entries.groups.is_empty() && entries.since.is_some_and(|since| since.elapsed() >= SILENT_AFTER);
+        let groups: Option<BTreeMap<_, _>> =
+            expected.into_iter().map(|name| Some((name.clone(), entries.view_of(name)?))).collect();
+        let cluster = groups
+            .filter(|_| missing.is_empty() || has_waited)
+            .map(|groups| Arc::new(ClusterView { name: entries.cluster.clone(), groups }));
         self.topics.write().retain(|group| entries.groups.contains_key(group));
         self.known.store(Arc::new(Known {
             cluster,
@@ -321,6 +339,19 @@ impl Registry {
     }
 }
 
+impl Entries {
+    /// `None` if the group has not registered and only older leaders name it: it might be the home group.
+    fn view_of(&self, name: &GroupName) -> Option<GroupView> {
+        if let Some(entry) = self.groups.get(name) {
+            return Some(entry.view.clone());
+        }
+        let told =
+            self.groups.values().filter_map(|entry| Some((entry.registrant, *entry.group_ids.get(name)?)));
+        let (_, id) = told.max_by_key(|(registrant, _)| *registrant == Registrant::Authenticated)?;
+        Some(GroupView { id, name: name.clone(), members: Vec::new(), leader_hint: None })
+    }
+}
+
 impl Entry {
     fn gives_way_to(&self, other: &Told) -> bool {
         let is_known =
@@ -335,6 +366,7 @@ impl Entry {
             && self.identity == other.identity
             && self.term == other.term
             && self.cluster_groups == other.cluster_groups
+            && self.group_ids == other.group_ids
             && self.auto_create_topics == other.auto_create_topics
             && self.default_queues == other.default_queues
             && self.topics_version == other.topics_version
@@ -464,6 +496,7 @@ struct Told {
     leader: NodeId,
     term: Term,
     cluster_groups: BTreeSet<GroupName>,
+    group_ids: BTreeMap<GroupName, GroupId>,
     auto_create_topics: bool,
     default_queues: u32,
     topics_version: u64,
@@ -506,6 +539,7 @@ impl Told {
                 })
             })
             .collect::<Result<_, RegisterError>>()?;
+        let id_of = |name: &GroupName| Some((name.clone(), GroupId(*request.group_ids.get(name.as_str())?)));
         let topics = Change::read(request.topics, request.update)?;
         Ok(Self {
             cluster: request.cluster,
@@ -513,6 +547,7 @@ impl Told {
             identity: group.identity,
             leader,
             term: Term(group.term),
+            group_ids: cluster_groups.iter().filter_map(id_of).collect(),
             cluster_groups,
             auto_create_topics: request.auto_create_topics,
             default_queues: request.default_queues.clamp(1, TOPIC_QUEUES_MAX),
@@ -537,197 +572,4 @@ fn length(field: &'static str, value: &str, bytes_max: usize) -> Result<(), Regi
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const EXPIRY: Duration = Duration::from_secs(30);
-
-    fn registration(group: &str, term: u64, leader: u64, all: &[&str]) -> pb::RegisterRequest {
-        pb::RegisterRequest {
-            cluster: "c".to_owned(),
-            group: Some(pb::GroupRoute {
-                id: 1,
-                name: group.to_owned(),
-                members: (1..=3)
-                    .map(|node| pb::Member {
-                        node,
-                        peer_address: format!("127.0.0.1:{node}"),
-                        client_address: format!("127.0.0.1:1{node}"),
-                        group_address: String::new(),
-                    })
-                    .collect(),
-                leader,
-                term,
-                identity: None,
-            }),
-            cluster_groups: all.iter().map(ToString::to_string).collect(),
-            auto_create_topics: false,
-            default_queues: 8,
-            topics_version: 1,
-            update: None,
-            topics: Some(pb::TopicList {
-                topics: vec![pb::TopicRoute {
-                    name: format!("topic-{term}"),
-                    message_type: ledgermq_proto::rocketmq::MessageType::Normal.into(),
-                    queues: 4,
-                    created_ms: 1,
-                    ..Default::default()
-                }],
-            }),
-        }
-    }
-
-    fn leader_of(registry: &Registry, group: &str) -> Option<NodeId> {
-        registry.cluster()?.groups.get(group)?.leader_hint
-    }
-
-    fn knows(registry: &Registry, group: &str, topic: &str) -> bool {
-        let (group, topic) =
-            (GroupName::parse(group).expect("group"), TopicName::parse(topic).expect("topic"));
-        matches!(registry.topic(&group, &topic), TopicKnowledge::Known(_))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_lower_term_never_replaces_a_higher_one() {
-        let registry = Registry::new(EXPIRY);
-        assert!(registry.register(registration("g", 5, 1, &["g"])).expect("valid").accepted);
-        let late = registry.register(registration("g", 4, 2, &["g"])).expect("valid");
-        assert_eq!((late.accepted, late.term), (false, 5));
-        assert_eq!(leader_of(&registry, "g"), Some(NodeId(1)));
-        let rival = registry.register(registration("g", 5, 3, &["g"])).expect("valid");
-        assert!(!rival.accepted, "a term has one leader");
-        assert!(registry.register(registration("g", 6, 3, &["g"])).expect("valid").accepted);
-        assert_eq!(leader_of(&registry, "g"), Some(NodeId(3)));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_entry_that_is_not_renewed_is_forgotten_and_a_renewed_one_is_not() {
-        let registry = Arc::new(Registry::new(EXPIRY));
-        let sweeper = registry.clone();
-        let sweep = tokio::spawn(async move { sweeper.sweep().await });
-        let mut changes = registry.changes();
-        registry.register(registration("g", 5, 1, &["g"])).expect("valid");
-        tokio::time::sleep(EXPIRY - Duration::from_secs(5)).await;
-        registry.register(registration("g", 5, 1, &["g"])).expect("valid");
-        tokio::time::sleep(EXPIRY - Duration::from_secs(5)).await;
-        assert!(registry.cluster().is_some(), "renewed");
-        changes.borrow_and_update();
-        changes.changed().await.expect("the sweep publishes");
-        assert!(registry.cluster().is_none());
-        assert!(
-            registry.register(registration("g", 2, 2, &["g"])).expect("valid").accepted,
-            "a forgotten entry's term binds nobody"
-        );
-        sweep.abort();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_cluster_is_unknown_until_every_group_has_registered() {
-        let registry = Registry::new(EXPIRY);
-        assert!(registry.cluster().is_none());
-        registry.register(registration("a", 1, 1, &["a", "b"])).expect("valid");
-        assert!(registry.cluster().is_none());
-        assert_eq!(registry.missing(), ["group b has not registered"]);
-        registry.register(registration("b", 1, 2, &["a", "b"])).expect("valid");
-        assert_eq!(registry.cluster().expect("known").groups.len(), 2);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn topics_stay_through_a_leader_change_until_the_new_list_arrives() {
-        let registry = Registry::new(EXPIRY);
-        registry.register(registration("g", 1, 1, &["g"])).expect("valid");
-        let without = pb::RegisterRequest { topics: None, ..registration("g", 2, 2, &["g"]) };
-        assert!(registry.register(without.clone()).expect("valid").topics_wanted);
-        assert!(knows(&registry, "g", "topic-1"));
-        assert!(!registry.register(registration("g", 2, 2, &["g"])).expect("valid").topics_wanted);
-        assert!(knows(&registry, "g", "topic-2") && !knows(&registry, "g", "topic-1"));
-        assert!(
-            !registry.register(without).expect("valid").topics_wanted,
-            "the list of this version is held"
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_trial_restore_does_not_take_over_the_routes_but_a_restore_in_place_does() {
-        let registry = Registry::new(EXPIRY);
-        let of_group = |id, term| {
-            let mut request = registration("g", term, 1, &["g"]);
-            request.group.as_mut().unwrap().identity = Some(GroupIdentity { id, ..GroupIdentity::default() });
-            request
-        };
-        let is_rejected =
-            |request| matches!(registry.register(request), Err(RegisterError::OtherIdentity { .. }));
-        assert!(registry.register(of_group(1, 5)).unwrap().accepted);
-        assert!(is_rejected(of_group(2, 900)));
-        tokio::time::advance(LEADER_PROTECTED_FOR).await;
-        let mut trial = of_group(2, 900);
-        trial.group.as_mut().unwrap().members[0].peer_address = "trial:1".to_owned();
-        assert!(is_rejected(trial));
-        assert!(registry.register(of_group(3, 2)).unwrap().accepted, "also with a lower term");
-    }
-
-    fn moved(mut request: pb::RegisterRequest) -> pb::RegisterRequest {
-        request.group.as_mut().expect("a group").members[0].group_address = "127.0.0.1:9".to_owned();
-        request
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_unauthenticated_registration_never_moves_an_authenticated_route() {
-        let registry = Registry::new(EXPIRY);
-        let authenticated = |request| registry.register_from(Registrant::Authenticated, request);
-        for (cluster, groups) in [("d", ["g", "h"]), ("c", ["g", "h"])] {
-            let registry = Registry::new(EXPIRY);
-            for group in groups {
-                let early = moved(registration(group, 99, 2, &groups));
-                registry
-                    .register(pb::RegisterRequest { cluster: cluster.to_owned(), ..early })
-                    .expect("valid");
-            }
-            let late = registry.register_from(Registrant::Authenticated, registration("g", 5, 1, &["g"]));
-            assert!(late.expect("valid").accepted, "it overrides a higher term");
-            assert_eq!((leader_of(&registry, "g"), registry.counts().0), (Some(NodeId(1)), 1));
-            assert!(!knows(&registry, "g", "topic-99"));
-        }
-
-        authenticated(registration("g", 5, 1, &["g"])).expect("valid");
-        for _expired in [false, true] {
-            for request in [moved(registration("g", 99, 1, &["g"])), registration("h", 99, 1, &["g", "h"])] {
-                assert!(matches!(registry.register(request), Err(RegisterError::Untrusted { .. })));
-            }
-            tokio::time::advance(EXPIRY).await;
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_leader_of_an_older_release_takes_over_before_the_route_expires() {
-        let registry = Registry::new(Duration::from_millis(crate::config::EXPIRY_MS_MIN));
-        registry.register_from(Registrant::Authenticated, registration("g", 5, 1, &["g"])).expect("valid");
-        assert!(!registry.register(registration("g", 6, 2, &["g"])).expect("valid").accepted);
-        tokio::time::advance(
-            LEADER_PROTECTED_FOR + ledgermq_edge::metadata::registry_client::HEARTBEAT_INTERVAL,
-        )
-        .await;
-        assert!(registry.register(registration("g", 6, 2, &["g"])).expect("valid").accepted);
-        assert_eq!(leader_of(&registry, "g"), Some(NodeId(2)));
-        assert_eq!(registry.counters.expired.load(Ordering::Relaxed), 0);
-        assert_eq!(registry.unauthenticated(), ["g"]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn wrong_registrations_are_refused_and_change_nothing() {
-        let registry = Registry::new(EXPIRY);
-        registry.register(registration("g", 1, 1, &["g"])).expect("valid");
-        let other = pb::RegisterRequest { cluster: "d".to_owned(), ..registration("g", 9, 1, &["g"]) };
-        assert!(matches!(registry.register(other), Err(RegisterError::OtherCluster { .. })));
-        assert!(matches!(
-            registry.register(registration("g", 9, 7, &["g"])),
-            Err(RegisterError::LeaderNotMember { .. })
-        ));
-        assert!(matches!(
-            registry.register(registration("g", 9, 1, &["h"])),
-            Err(RegisterError::GroupNotOfCluster { .. })
-        ));
-        assert!(matches!(registry.register(registration("g/", 9, 1, &["g/"])), Err(RegisterError::Name(_))));
-        assert_eq!(leader_of(&registry, "g"), Some(NodeId(1)));
-    }
-}
+mod tests;

@@ -104,7 +104,7 @@ fn announcement(cluster: &Cluster, leader: u64, term: u64) -> Announcement {
         group: cluster.view.clone(),
         leader: NodeId(leader),
         term: Term(term),
-        cluster_groups: vec![GROUP.to_owned()],
+        cluster_groups: [(GROUP.to_owned(), 1)].into(),
         auto_create_topics: false,
         default_queues: 8,
         topics_version: 1,

@@ -10,6 +10,7 @@
 //! A nameserver's port is open to clients, so a broker with an access key proves its identity in a header. A
 //! nameserver of an older release ignores it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,8 +47,8 @@ pub struct Announcement {
     pub identity: Option<ledgermq_proto::raft::GroupIdentity>,
     pub leader: ledgermq_common::NodeId,
     pub term: ledgermq_common::Term,
-    /// Names of all groups of the cluster.
-    pub cluster_groups: Vec<String>,
+    /// Names and ids of all groups of the cluster.
+    pub cluster_groups: BTreeMap<String, u32>,
     pub auto_create_topics: bool,
     pub default_queues: u32,
     /// Rises with every change of `topics` while this process leads.
@@ -279,7 +280,8 @@ fn request(told: &Announcement) -> RegisterRequest {
             term: told.term.get(),
             identity: told.identity,
         }),
-        cluster_groups: told.cluster_groups.clone(),
+        cluster_groups: told.cluster_groups.keys().cloned().collect(),
+        group_ids: told.cluster_groups.clone(),
         auto_create_topics: told.auto_create_topics,
         default_queues: told.default_queues,
         topics_version: told.topics_version,

@@ -58,7 +58,7 @@ pub async fn announce(
             identity: hosted.group().identity(),
             leader: hosted.group().node(),
             term: now.term,
-            cluster_groups: cluster.groups.keys().map(ToString::to_string).collect(),
+            cluster_groups: cluster.groups.values().map(|it| (it.name.to_string(), it.id.get())).collect(),
             auto_create_topics: settings.auto_create,
             default_queues: settings.default_queues,
             topics_version: version,
