@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use ledgermq_broker_config::BrokerConfig;
 use tokio::time::Instant;
 
-use super::ports::can_listen;
+use super::ports::{can_listen, group_ports};
 use super::{ChildProcess, Cluster, READY_POLL, free_ports, http_get, layout};
 
 pub(super) const BROKER_PORT: u16 = 10_911;
@@ -25,8 +25,8 @@ pub struct LocalGateway {
 }
 
 impl LocalGateway {
-    pub fn ports_are_free() -> bool {
-        [NAMESERVER_PORT, BROKER_PORT, BROKER_PORT - 2].into_iter().all(can_listen)
+    pub fn ports_are_free(groups: u32) -> bool {
+        group_ports(BROKER_PORT, groups).chain([NAMESERVER_PORT]).all(can_listen)
     }
 
     /// `None` unless the cluster was planned with a gateway and a broker has remoting ports.

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::Member;
 use super::compose::ComposePlan;
-use super::ports::{can_listen, claim, free_group_ports, free_ports};
+use super::ports::{can_listen, claim, free_group_ports, free_ports, group_ports};
 
 /// Small, because a segment is prepared at its full size and these clusters live on laptops.
 const SEGMENT_SIZE_BYTES: u64 = 64 * 1024 * 1024;
@@ -38,6 +38,8 @@ pub struct ClusterPlan {
     pub brokers: u64,
     /// Each group has all brokers as members.
     pub groups: u32,
+    /// So many of them, the last ones, are configured with `standby` and need `add-group`.
+    pub standby_groups: u32,
     pub auto_create_topics: bool,
     /// `None` chooses free ports.
     pub port_base: Option<u16>,
@@ -91,6 +93,7 @@ impl ClusterPlan {
             nameservers: 1,
             brokers: 3,
             groups: 1,
+            standby_groups: 0,
             auto_create_topics: true,
             port_base: None,
             worker_threads: 1,
@@ -124,6 +127,32 @@ impl ClusterPlan {
         let text =
             std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         self.broker_config = Some(text.parse().with_context(|| file.display().to_string())?);
+        Ok(())
+    }
+
+    /// Continues with the broker groups of an earlier run in `dir`. Further ones up to `wanted` stand by.
+    pub fn resume_groups(&mut self, wanted: Option<u32>) -> anyhow::Result<()> {
+        let (file, data) = (config_path(self, Member::Broker(1)), data_dir(self, Member::Broker(1)));
+        let stored = (1..).take_while(|id| data.join(format!("groups/{id}")).exists()).last().unwrap_or(0);
+        if stored == 0 {
+            self.groups = wanted.unwrap_or(1);
+            return Ok(());
+        }
+        // The file is generated, so it may have been deleted.
+        let config =
+            std::fs::read_to_string(file).ok().and_then(|text| toml::from_str::<BrokerConfig>(&text).ok());
+        let initial =
+            config.and_then(|config| config.groups.iter().filter(|it| !it.standby).map(|it| it.id).max());
+        let initial = initial.unwrap_or(stored);
+        let existing = stored.max(initial);
+        self.groups = wanted.unwrap_or(existing);
+        anyhow::ensure!(
+            self.groups >= existing,
+            "--groups {}: the cluster in {} has {existing} broker groups; omit --groups, or choose another --data",
+            self.groups,
+            self.dir.display()
+        );
+        self.standby_groups = self.groups - initial;
         Ok(())
     }
 
@@ -255,7 +284,7 @@ fn remoting_ports(plan: &ClusterPlan, number: u64) -> anyhow::Result<Option<Remo
             let ports = above.checked_mul(1_000).and_then(|far| far.checked_add(10_911));
             let Some(brokers) = ports else { return Ok(None) };
             let nameserver = 9_876 + 10 * above;
-            let is_free = can_listen(nameserver) && can_listen(brokers) && can_listen(brokers - 2);
+            let is_free = can_listen(nameserver) && group_ports(brokers, plan.groups).all(can_listen);
             Ok(is_free.then_some(RemotingPorts { brokers, nameserver }))
         }
     }
@@ -322,7 +351,12 @@ pub(super) fn write_configs(
     }
     let members: Vec<u64> = nodes.iter().map(|node| node.id).collect();
     let groups: Vec<GroupEntry> = (1..=plan.groups)
-        .map(|id| GroupEntry { id, name: format!("group-{id}"), members: members.clone(), standby: false })
+        .map(|id| GroupEntry {
+            id,
+            name: format!("group-{id}"),
+            members: members.clone(),
+            standby: id + plan.standby_groups > plan.groups,
+        })
         .collect();
     let access = plan.administrator.as_ref().map(|first| AccessFiles::write(&plan.dir, first)).transpose()?;
     for (member, ports) in ports {
@@ -457,6 +491,25 @@ fn remove_equal(table: &mut toml::Table, other: &toml::Table) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_keeps_the_groups_adds_further_ones_on_standby_and_rejects_fewer() {
+        let dir = std::env::temp_dir().join(format!("ledgermq-resume-{}", std::process::id()));
+        let start = |wanted| {
+            let mut plan = ClusterPlan::new("ledgermq", &dir);
+            plan.resume_groups(wanted)?;
+            for id in 1..=plan.groups {
+                std::fs::create_dir_all(dir.join(format!("broker-1/groups/{id}")))?;
+            }
+            write_configs(&plan, &assign_ports(&plan)?, &BTreeMap::new())?;
+            anyhow::Ok((plan.groups, plan.standby_groups))
+        };
+        for (wanted, expected) in [(Some(2), (2, 0)), (None, (2, 0)), (Some(3), (3, 1)), (None, (3, 1))] {
+            assert_eq!(start(wanted).unwrap(), expected, "{wanted:?}");
+        }
+        assert!(start(Some(2)).unwrap_err().to_string().contains("has 3 broker groups"));
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
 
     #[test]
     fn a_web_port_that_is_in_use_is_replaced() {

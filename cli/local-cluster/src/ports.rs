@@ -28,12 +28,14 @@ pub fn release_ports() {
 
 /// Ports for clients of RocketMQ 4, of which the first broker group's is named and the others follow from it.
 pub(crate) fn free_group_ports(groups: u32) -> anyhow::Result<u16> {
-    let groups = u16::try_from(groups)?;
-    // Each has a second one below it, for old clients.
-    let from =
-        |lowest: u16| (0..groups).flat_map(move |group| [lowest + 10 * group, lowest + 10 * group + 2]);
-    let lowest = candidates(LAST - 10 * groups).find(|lowest| claim(from(*lowest)));
+    let end = LAST - 10 * u16::try_from(groups)?;
+    let lowest = candidates(end).find(|lowest| claim(group_ports(lowest + 2, groups)));
     Ok(lowest.with_context(|| format!("no free ports for {groups} broker groups"))? + 2)
+}
+
+/// The RocketMQ 4 ports of the broker groups. Each has a second one below it, for old clients.
+pub(crate) fn group_ports(first: u16, groups: u32) -> impl Iterator<Item = u16> {
+    (first..u16::MAX).step_by(10).take(groups as usize).flat_map(|port| [port - 2, port])
 }
 
 /// Each process begins at a place of its own, so it seldom takes what another one's children have just left.

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use ledgermq_client::Client;
+use ledgermq_proto::admin::AddGroupRequest;
 use tokio::time::Instant;
 
 use super::asked_to_stop;
@@ -28,6 +30,10 @@ pub struct DevArgs {
     /// are at this port minus 1, or at a free port if that one is in use.
     #[arg(long, default_value_t = 8081, value_name = "PORT")]
     port_base: u16,
+    /// Number of broker groups on the three brokers. The default is 1, or as many as the data directory has. A higher
+    /// number adds groups to an existing cluster.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=32))]
+    groups: Option<u32>,
 }
 
 pub async fn run(arguments: DevArgs) -> anyhow::Result<ExitCode> {
@@ -38,12 +44,14 @@ pub async fn run(arguments: DevArgs) -> anyhow::Result<ExitCode> {
     plan.kafka = true;
     plan.mqtt = true;
     plan.remoting = Remoting::Usual;
-    plan.gateway = LocalGateway::ports_are_free();
+    plan.resume_groups(arguments.groups)?;
+    plan.gateway = LocalGateway::ports_are_free(plan.groups);
+    let adds_groups = arguments.groups.is_some() && plan.standby_groups > 0;
     let mut cluster = Cluster::start(plan)?;
     let mut gateway = LocalGateway::start(&cluster)?;
     let mut stop = std::pin::pin!(asked_to_stop());
     let ready = tokio::select! {
-        ready = wait_ready(&mut cluster, gateway.as_mut()) => Some(ready),
+        ready = wait_ready(&mut cluster, gateway.as_mut(), adds_groups) => Some(ready),
         _ = &mut stop => None,
     };
     if let Some(ready) = ready {
@@ -74,12 +82,35 @@ pub async fn run(arguments: DevArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn wait_ready(cluster: &mut Cluster, gateway: Option<&mut LocalGateway>) -> anyhow::Result<()> {
+async fn wait_ready(
+    cluster: &mut Cluster,
+    gateway: Option<&mut LocalGateway>,
+    adds_groups: bool,
+) -> anyhow::Result<()> {
     cluster.wait_ready(READY_WITHIN).await?;
+    if adds_groups {
+        add_standby_groups(cluster).await?;
+    }
     match gateway {
         Some(gateway) => gateway.wait_ready(READY_WITHIN).await,
         None => Ok(()),
     }
+}
+
+async fn add_standby_groups(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let client = Client::connect(&cluster.broker_access_points(), cluster.options()).await?;
+    for group in cluster.status().await?.groups.into_iter().filter(|group| group.standby) {
+        let request = AddGroupRequest { group: group.name.clone(), ..AddGroupRequest::default() };
+        let name = group.name;
+        match client.admin().add_group(request).await {
+            Ok(_) => output::note(format_args!(
+                "added {name}; `ledgermq admin topic spread` extends a topic to it"
+            )),
+            // A group that was removed also stands by.
+            Err(error) => output::note(format_args!("continuing without {name}: {error}")),
+        }
+    }
+    Ok(())
 }
 
 fn restart_fallen(cluster: &mut Cluster, restarted: &mut BTreeMap<Member, Instant>) -> anyhow::Result<()> {
