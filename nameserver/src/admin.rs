@@ -1,7 +1,7 @@
 //! `ledgermq.admin.v1.Admin` on a name server, which relays every call to a broker.
 //!
 //! Any broker responds for the whole cluster, so the first reachable one gets the call. Another broker is tried only
-//! if the connection failed, when the call cannot have started.
+//! if the connection failed or led to another cluster, when the call cannot have started.
 //!
 //! Both nodes authorize the call: the broker receives the client's credentials and address.
 
@@ -16,15 +16,15 @@ use ledgermq_common::NodeId;
 use ledgermq_common::limits::BACKUP_PIECE_BYTES_MAX;
 use ledgermq_edge::Edge;
 use ledgermq_edge::request::topology::Topology;
-use ledgermq_edge::routing::forward::channel::open_channel;
+use ledgermq_edge::routing::forward::channel::open_cluster_channel;
+use ledgermq_edge::routing::forward::identity::{ClusterIdentity, is_other_cluster};
 use ledgermq_grpc::access;
 use ledgermq_grpc::admin::{AdminCall, AdminServer, Callers, Handler, Reply, authenticate, status_of};
 use ledgermq_peers::Connect;
 use ledgermq_proto::codec::{self, Codec};
-use tonic::Status;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
+use tonic::{Extensions, Request, Status};
 
 use crate::registry::Registry;
 
@@ -55,16 +55,7 @@ impl Handler for Relay {
         if call.path == codec::admin::exchange_rosters().path {
             return Err(Status::invalid_argument("only brokers exchange rosters, on their peer ports"));
         }
-        let mut broker = self.broker().await?;
-        broker.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
-        let response =
-            broker.server_streaming(request, PathAndQuery::from_static(call.path), Codec::default()).await?;
-        Ok(response.map(|responses| responses.boxed()))
-    }
-}
-
-impl Relay {
-    async fn broker(&self) -> Result<Grpc<Channel>, Status> {
+        let (headers, _, encoded) = request.into_parts();
         let cluster = self
             .registry
             .cluster()
@@ -76,10 +67,21 @@ impl Relay {
             .map(|member| (member.node, member.peer_address.as_str()))
             .collect();
         for address in members.values() {
-            let connected =
-                tokio::time::timeout(CONNECT_TIMEOUT, open_channel(self.connect.clone(), address));
-            if let Ok(Ok(channel)) = connected.await {
-                return Ok(Grpc::new(channel).max_decoding_message_size(BACKUP_PIECE_BYTES_MAX));
+            let opened =
+                open_cluster_channel(self.connect.clone(), address, ClusterIdentity::of(&*self.registry));
+            let Ok(Ok(channel)) = tokio::time::timeout(CONNECT_TIMEOUT, opened).await else { continue };
+            let mut broker = Grpc::new(channel).max_decoding_message_size(BACKUP_PIECE_BYTES_MAX);
+            broker
+                .ready()
+                .await
+                .map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+            let request = Request::from_parts(headers.clone(), Extensions::new(), encoded.clone());
+            match broker
+                .server_streaming(request, PathAndQuery::from_static(call.path), Codec::default())
+                .await
+            {
+                Err(status) if is_other_cluster(&status) => {}
+                response => return Ok(response?.map(|responses| responses.boxed())),
             }
         }
         Err(Status::deadline_exceeded(format!("none of {} registered brokers can be reached", members.len())))

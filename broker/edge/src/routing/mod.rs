@@ -62,7 +62,7 @@ impl Router {
         guard: Arc<Guard>,
     ) -> Self {
         let stopping = CancellationToken::new();
-        let links = Arc::new(Links::new(connect));
+        let links = Arc::new(Links::within(topology.clone(), connect));
         let caller = GroupCaller::new(local, topology.clone(), links, stopping.clone());
         Self {
             shared: Arc::new(Shared {

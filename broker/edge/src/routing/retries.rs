@@ -295,9 +295,7 @@ impl GroupCaller {
         let probed = if answer.draining { Probed::Draining } else { Probed::Serving };
         let Some(cluster) = self.topology.cluster() else { return probed };
         for told in answer.leaders {
-            if let Some((group, _)) = cluster.groups.get_key_value(told.group.as_str())
-                && !GroupIdentity::are_different(told.identity, self.topology.identity(group))
-            {
+            if let Some((group, _)) = cluster.groups.get_key_value(told.group.as_str()) {
                 self.leaders.learn_level(group, FeatureLevel::new(told.feature_level));
                 if !self.local.hosts(group) {
                     self.leaders
@@ -380,7 +378,7 @@ impl GroupCaller {
             return;
         }
         let (links, leaders, probing) = (self.links.clone(), self.leaders.clone(), self.probing.clone());
-        let (here, identity) = (self.local.node(), self.topology.identity(&view.name));
+        let here = self.local.node();
         let (view, topology) = (view.clone(), self.topology.clone());
         tokio::spawn(async move {
             let asked = view
@@ -390,9 +388,6 @@ impl GroupCaller {
                 .map(async |member| {
                     let Some(answer) = leaders_known_to(member, &links, &*topology).await else { return };
                     for told in answer.leaders.into_iter().filter(|told| told.group == view.name.as_str()) {
-                        if GroupIdentity::are_different(told.identity, identity) {
-                            continue;
-                        }
                         let told = Leadership { term: Term(told.term), leader: told.leader.map(NodeId) };
                         leaders.learn(&view.name, told);
                     }
@@ -407,22 +402,27 @@ impl GroupCaller {
     }
 }
 
+/// Omits the groups that have another identity on that node. A node that has only such groups counts as silent.
 async fn leaders_known_to(
     member: &MemberView,
     links: &Links,
     topology: &dyn Topology,
 ) -> Option<LeadersResponse> {
-    let response = timeout(ANSWERS_WITHIN, links.leaders(member)).await.ok()?.ok()?;
-    let Some(cluster) = topology.cluster() else { return Some(response) };
-    let shares_a_group = response.leaders.iter().any(|told| {
-        let group = cluster.groups.get(told.group.as_str());
-        group
-            .is_some_and(|group| !GroupIdentity::are_different(told.identity, topology.identity(&group.name)))
+    let mut response = timeout(ANSWERS_WITHIN, links.leaders(member)).await.ok()?.ok()?;
+    if response.leaders.is_empty() {
+        return Some(response);
+    }
+    response.leaders.retain(|told| {
+        let own = GroupName::parse(&told.group).ok().and_then(|group| topology.identity(&group));
+        !GroupIdentity::are_different(told.identity, own)
     });
-    if !shares_a_group && !response.leaders.is_empty() {
+    let shares_a_group = topology.cluster().is_none_or(|cluster| {
+        response.leaders.iter().any(|told| cluster.groups.contains_key(told.group.as_str()))
+    });
+    if !shares_a_group {
         links.distrust(member, Lane::Consume);
     }
-    Some(response)
+    (!response.leaders.is_empty()).then_some(response)
 }
 
 fn gave_up(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ledgermq_edge::routing::forward::channel::open_channel;
+use ledgermq_edge::routing::forward::channel::open_cluster_channel;
 use ledgermq_grpc::admin::node_status_request;
 use ledgermq_proto::admin::NodeStatusResponse;
 use ledgermq_proto::admin::admin_client::AdminClient;
@@ -13,9 +13,13 @@ use crate::process::Node;
 /// A node that takes longer counts as unreachable, where all are asked.
 pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connects to whichever node listens at the address `peer`.
+/// Connects to whichever node listens at the address `peer`. A node of another cluster rejects the calls.
+pub async fn channel_to(node: &Node, peer: &str) -> Option<Channel> {
+    open_cluster_channel(node.peer_tls().clone(), peer, Some(node.cluster_identity())).await.ok()
+}
+
 pub async fn admin_at(node: &Node, peer: &str) -> Option<AdminClient<Channel>> {
-    open_channel(node.peer_tls().clone(), peer).await.ok().map(AdminClient::new)
+    channel_to(node, peer).await.map(AdminClient::new)
 }
 
 /// Connects to the node `id` of this cluster. `None` if nobody responds at `peer`, or another node does.

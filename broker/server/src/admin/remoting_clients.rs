@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use ledgermq_admin::{Error, Result};
 use ledgermq_common::GroupName;
 use ledgermq_common::names::excerpt;
+use ledgermq_edge::routing::forward::identity::is_other_cluster;
 use ledgermq_grpc::admin::error_of;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_client::AdminClient;
@@ -105,7 +106,7 @@ pub async fn ask_client(
     // At most one node has the client; the others respond NOT_FOUND at once.
     let told = join_all(others(node).iter().map(|peer| timeout(within, ask(node, peer, &of_one)))).await;
     let mut told = told.into_iter().filter_map(Result::ok).flatten();
-    let answer = told.find(|answer| !matches!(answer, Err(status) if status.code() == Code::NotFound));
+    let answer = told.find(|answer| !matches!(answer, Err(status) if status.code() == Code::NotFound || is_other_cluster(status)));
     answer.ok_or_else(not_here)?.map_err(error_of)
 }
 

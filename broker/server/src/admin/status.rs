@@ -6,6 +6,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use ledgermq_admin::{Error, Result};
 use ledgermq_common::{FeatureLevel, GroupId, LogIndex};
+use ledgermq_edge::routing::forward::channel::open_channel;
+use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::cluster_status_response::{Group, Node as NodeRow};
 use ledgermq_proto::admin::node_status_response::HostedGroup as GroupRow;
 use ledgermq_proto::admin::replica::Disk;
@@ -13,8 +15,9 @@ use ledgermq_proto::admin::{
     ClusterStatusResponse, NodeAddresses, NodeStatusResponse, PeerTls as PeerTlsRow, Replica,
 };
 use ledgermq_state::StateDigest;
+use tonic::transport::Channel;
 
-use super::peers::{NODE_ANSWER_TIMEOUT, admin_at, is_from};
+use super::peers::{NODE_ANSWER_TIMEOUT, channel_to, is_from};
 use crate::config::NodeEntry;
 use crate::execution::HostedGroup;
 use crate::process::Node;
@@ -160,17 +163,24 @@ pub async fn answers_of(
     entries: impl Iterator<Item = &NodeEntry>,
 ) -> BTreeMap<u64, Option<NodeStatusResponse>> {
     let answers = join_all(entries.map(|entry| async {
-        let answer =
-            if entry.id == node.id().get() { Some(self::node(node)) } else { ask(node, &entry.peer).await };
+        let answer = if entry.id == node.id().get() {
+            Some(self::node(node))
+        } else {
+            ask_through(channel_to(node, &entry.peer)).await
+        };
         (entry.id, answer.filter(|status| is_from(node, entry.id, status)))
     }));
     answers.await.into_iter().collect()
 }
 
-/// `None` if nobody answers there in time.
+/// Asks a node of any cluster, which may be about to join. `None` if nobody responds there in time.
 pub async fn ask(node: &Node, peer: &str) -> Option<NodeStatusResponse> {
+    ask_through(async { open_channel(node.peer_tls().clone(), peer).await.ok() }).await
+}
+
+async fn ask_through(channel: impl Future<Output = Option<Channel>>) -> Option<NodeStatusResponse> {
     let request = ledgermq_grpc::admin::node_status_request();
-    let asked = async { admin_at(node, peer).await?.node_status(request).await.ok() };
+    let asked = async { AdminClient::new(channel.await?).node_status(request).await.ok() };
     Some(tokio::time::timeout(NODE_ANSWER_TIMEOUT, asked).await.ok()??.into_inner())
 }
 

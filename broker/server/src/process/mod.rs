@@ -56,6 +56,7 @@ use ledgermq_common::GroupId;
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_edge::Edge;
 use ledgermq_edge::request::topology::home_of;
+use ledgermq_edge::routing::forward::identity::SameCluster;
 use ledgermq_edge::routing::forward::server::forward_service_with;
 use ledgermq_grpc::admin as grpc_admin;
 use ledgermq_grpc::route::RouteEndpointsError;
@@ -69,6 +70,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
 
 use crate::config::{BrokerConfig, InvalidValue};
 use crate::execution::{Executor, WaiterCount};
@@ -280,16 +282,18 @@ impl Broker {
         let sampler = admin::Sampler::new(Arc::clone(&node));
         let admin = admin::service(edge.clone(), Arc::clone(&node), Arc::clone(&sampler));
         let kafka_address = addrs.kafka.map(|bound| config.advertised_kafka(bound)).unwrap_or_default();
+        let identified = Arc::clone(&node);
+        let same_cluster = SameCluster::new(move || identified.cluster_identity());
+        let forwarded =
+            forward_service_with(executor.clone(), Arc::clone(edge.router().drain()), kafka_address.clone());
+        let peer_admin = grpc_admin::service(admin.clone(), grpc_admin::Callers::Nodes);
+        // Raft, repairs and the gossip have the identity in their messages.
         let peer_routes = PeerServer::transport()
             .add_service(peers.service())
             .add_service(frame_repair::service(&config.cluster.name, &data_dir))
             .add_service(admin::rosters::service(Arc::clone(&node)))
-            .add_service(forward_service_with(
-                executor.clone(),
-                Arc::clone(edge.router().drain()),
-                kafka_address.clone(),
-            ))
-            .add_service(grpc_admin::service(admin.clone(), grpc_admin::Callers::Nodes));
+            .add_service(InterceptedService::new(forwarded, same_cluster.clone()))
+            .add_service(InterceptedService::new(peer_admin, same_cluster));
         let peer_port = ports.peer;
         let peer_port = AbortOnDropHandle::new(raft.spawn(async move {
             let incoming = peer_port.into_incoming(std::future::pending()).map_ok(Receipting::new);

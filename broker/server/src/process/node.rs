@@ -9,6 +9,7 @@ use ledgermq_common::{GroupName, NodeId};
 use ledgermq_edge::policy::quotas::Quotas;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_edge::routing::drain::Drain;
+use ledgermq_edge::routing::forward::identity::ClusterIdentity;
 use ledgermq_listener::ServedCertificate;
 use ledgermq_peers::PeerTls;
 use ledgermq_remoting_front::Counters;
@@ -82,6 +83,16 @@ impl Node {
 
     pub fn cluster(&self) -> &str {
         &self.config().cluster.name
+    }
+
+    /// A closed replica contributes no origin, so that `doctor` on any node can still report why it is closed.
+    pub fn cluster_identity(&self) -> ClusterIdentity {
+        let map = self.map();
+        ClusterIdentity::new(&map.view, |home| match self.executor.group(&home.name) {
+            Some(hosted) => hosted.group().identity(),
+            None if self.closed.list().contains_key(&home.name) => None,
+            None => map.known.identity(home.id.get()),
+        })
     }
 
     pub fn config(&self) -> &BrokerConfig {

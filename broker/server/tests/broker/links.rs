@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use ledgermq_common::TopicName;
 use ledgermq_common::message::Message;
+use ledgermq_edge::kafka::directory::Directory;
 use ledgermq_edge::request::CallContext;
+use ledgermq_proto::admin::DrainNodeRequest;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -113,6 +115,24 @@ fn a_node_whose_peer_address_leads_to_another_node_or_cluster_is_reported_as_unr
         assert!(report.contains(&format!("Node {} does not respond", follower + 1)), "{report}");
         assert!(report.contains("redundancy_lost"), "{report}");
     }
+}
+
+#[test]
+fn a_node_of_another_cluster_with_the_same_name_is_neither_listed_nor_drained() {
+    let (cluster, proxies) = start();
+    let stranger = Cluster::start_with(3, open_ports);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let wrong = &stranger.nodes[follower].config;
+    proxies[follower].lock().target = wrong.listen.peer.clone();
+    let status = admin(&cluster.nodes[leader], "GET", "/v1/cluster", &Value::Null);
+    assert_ne!(status["nodes"][follower]["reachable"], true, "{status}");
+    cluster.nodes[leader].at_edge(async |edge| {
+        let survey = Directory::new(edge.router().clone(), String::new()).survey().await.expect("a survey");
+        assert_ne!(survey.nodes[&wrong.node_id()].address, wrong.listen.kafka);
+        let request = DrainNodeRequest { node: wrong.node.id, ..DrainNodeRequest::default() };
+        crate::support::admin(&cluster, leader).await.drain_node(request).await.expect_err("no such node");
+    });
+    assert!(!stranger.nodes[follower].at_edge(async |edge| edge.router().drain().is_draining()));
 }
 
 #[test]

@@ -21,12 +21,13 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tracing::debug;
 
-use super::channel::open_channel;
+use super::channel::open_cluster_channel;
+use super::identity::{ClusterIdentity, is_other_cluster};
 use super::{
     CONNECT_TIMEOUT, FRAME_BYTES_MAX, FRAMES_QUEUED_MAX, IN_FLIGHT_PER_LINK_MAX, Lane, NODE_HEADER,
     RECONNECT_PAUSE, batches,
 };
-use crate::request::topology::MemberView;
+use crate::request::topology::{MemberView, Topology};
 use crate::request::{Arrival, Fate, wire};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,13 +41,19 @@ pub enum LinkError {
 }
 
 pub struct Links {
+    topology: Option<Arc<dyn Topology>>,
     connect: Arc<dyn Connect>,
     links: Mutex<BTreeMap<(String, Lane), Arc<Link>>>,
 }
 
 impl Links {
     pub fn new(connect: Arc<dyn Connect>) -> Self {
-        Self { connect, links: Mutex::new(BTreeMap::new()) }
+        Self { topology: None, connect, links: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// Links that the nodes of another cluster reject.
+    pub fn within(topology: Arc<dyn Topology>, connect: Arc<dyn Connect>) -> Self {
+        Self { topology: Some(topology), ..Self::new(connect) }
     }
 
     /// Sends a request and waits for its reply, however long that takes. Dropping the future tells
@@ -72,6 +79,11 @@ impl Links {
             .leaders(LeadersRequest {})
             .await
             .map(tonic::Response::into_inner)
+            .inspect_err(|status| {
+                if is_other_cluster(status) {
+                    session.rejections.record(true);
+                }
+            })
             .map_err(|_| LinkError::Lost { address: member.peer_address.clone() })
     }
 
@@ -86,7 +98,7 @@ impl Links {
     }
 
     async fn session(&self, member: &MemberView, lane: Lane) -> Result<Arc<Session>, LinkError> {
-        let session = self.link(&member.peer_address, lane).session(&self.connect).await?;
+        let session = self.link(&member.peer_address, lane).session(self).await?;
         if let Some(other) = session.node.filter(|node| *node != member.node) {
             session.rejections.record(true);
             let reason = format!("its node.id is {other}, not {}", member.node);
@@ -117,7 +129,7 @@ struct LinkState {
 }
 
 impl Link {
-    async fn session(&self, connect: &Arc<dyn Connect>) -> Result<Arc<Session>, LinkError> {
+    async fn session(&self, links: &Links) -> Result<Arc<Session>, LinkError> {
         let mut state = Arc::clone(&self.state).lock_owned().await;
         if let Some(session) = &state.session
             && !session.ended.load(Ordering::Acquire)
@@ -131,9 +143,10 @@ impl Link {
             return Err(error.clone());
         }
         // In a task of its own: on a long link every caller may give up before the connection is open.
-        let (address, connect) = (self.address.clone(), Arc::clone(connect));
+        let (address, connect) = (self.address.clone(), Arc::clone(&links.connect));
+        let cluster = links.topology.as_deref().and_then(ClusterIdentity::of);
         let dialled = tokio::spawn(async move {
-            let opened = Session::open(&address, &connect).await;
+            let opened = Session::open(&address, &connect, cluster).await;
             if let Err(error) = &opened {
                 debug!(address, %error, "failed to open a forwarding connection");
             }
@@ -173,13 +186,15 @@ impl Session {
     fn open<'a>(
         address: &'a str,
         connect: &'a Arc<dyn Connect>,
+        cluster: Option<ClusterIdentity>,
     ) -> BoxFuture<'a, Result<Arc<Self>, LinkError>> {
         Box::pin(async move {
             let failed = |reason: String| LinkError::Connect { address: address.to_owned(), reason };
             let (frames, queued) = mpsc::channel(FRAMES_QUEUED_MAX);
             let open = async {
-                let channel =
-                    open_channel(connect.clone(), address).await.map_err(|e| failed(error_chain(&e)))?;
+                let channel = open_cluster_channel(connect.clone(), address, cluster)
+                    .await
+                    .map_err(|e| failed(error_chain(&e)))?;
                 let client = ForwardClient::new(channel)
                     .max_decoding_message_size(FRAME_BYTES_MAX)
                     .max_encoding_message_size(FRAME_BYTES_MAX);

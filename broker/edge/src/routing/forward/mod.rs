@@ -13,12 +13,13 @@
 //! | Failure | What the caller sees |
 //! |---|---|
 //! | no connection | `LinkError::Connect`: certainly not executed |
-//! | another node has the address | the same; the address is dialled again |
+//! | another node or cluster has the address | the same; the address is dialled again |
 //! | stream ends with requests unanswered | `LinkError::Lost`: may have been executed |
 //! | peer stopped (no answer, connection open) | nothing; the caller gives up once leadership moved |
 //! | too many requests in flight | `LinkError::Full` at once |
 
 pub mod channel;
+pub mod identity;
 pub mod link;
 pub mod server;
 
