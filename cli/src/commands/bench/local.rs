@@ -23,7 +23,7 @@ use crate::output;
 const IDLE_FOR: Duration = Duration::from_secs(5);
 const END_TO_END_MESSAGES: u32 = 1_000;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct LocalArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -90,14 +90,44 @@ struct Bench {
 }
 
 pub async fn run(arguments: LocalArgs) -> anyhow::Result<ExitCode> {
-    let cluster = arguments.cluster.clone();
-    let bench = on_own_cluster(&cluster, |own| measure(own, arguments)).await?;
-    if bench.arguments.json {
-        output::line(json!({ "disk": disk_as_json(&bench.own.disk), "rows": bench.rows }))?;
-    } else {
-        output::line(format_args!("{}\n\n{}", disk_in_words(&bench.own.disk), bench.table))?;
+    let mut cluster = arguments.cluster.clone();
+    let bench = on_own_cluster(&cluster, |own| measure(own, arguments.clone())).await?;
+    let mut json = json!({ "disk": disk_as_json(&bench.own.disk), "rows": bench.rows });
+    let mut text = format!("{}\n\n{}", disk_in_words(&bench.own.disk), bench.table);
+    let groups = std::mem::replace(&mut cluster.groups, 1);
+    if groups > 1 {
+        let single = on_own_cluster(&cluster, |own| measure(own, arguments.clone())).await?;
+        text = format!("{text}\n\n{}", compare_cpu(&single.rows, &bench.rows, groups));
+        json["rows_with_one_group"] = single.rows.into();
     }
+    output::line(if arguments.json { json.to_string() } else { text })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn compare_cpu(single: &[Value], several: &[Value], groups: u32) -> Table {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header([
+        "SERVER CPU",
+        "UNIT",
+        "1 GROUP",
+        &format!("{groups} GROUPS"),
+        "RATIO",
+    ]);
+    let figures = [
+        ("/cpu_percent_of_a_core", "% of a core"),
+        ("/server_cost/cpu_seconds_per_million", "µs per message"),
+    ];
+    for (single, several) in single.iter().zip(several) {
+        for (path, unit) in figures {
+            let [Some(one), Some(many)] = [single, several].map(|row| row.pointer(path)?.as_f64()) else {
+                continue;
+            };
+            let ratio = if one > 0.0 { format!("{:.2}", many / one) } else { "–".to_owned() };
+            let name = single["name"].as_str().unwrap_or_default();
+            table.add_row([name, unit, &format!("{one:.1}"), &format!("{many:.1}"), &ratio]);
+        }
+    }
+    table
 }
 
 async fn measure(own: OwnCluster, arguments: LocalArgs) -> anyhow::Result<Bench> {
@@ -255,4 +285,25 @@ impl Bench {
 
 fn mebibytes(cost: &Cost) -> String {
     format!("{:.0}", cost.resident_bytes_max as f64 / (1024.0 * 1024.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cpu_of_several_groups_is_shown_beside_that_of_one() {
+        let rows = |idle: f64, busy: f64| {
+            [
+                json!({ "name": "idle", "cpu_percent_of_a_core": idle }),
+                json!({ "name": "busy", "server_cost": { "cpu_seconds_per_million": busy } }),
+            ]
+        };
+        let table = compare_cpu(&rows(2.0, 20.0), &rows(8.0, 30.0), 16).to_string();
+        let words = Vec::from_iter(table.split_whitespace()).join(" ");
+        assert!(
+            words.ends_with("idle % of a core 2.0 8.0 4.00 busy µs per message 20.0 30.0 1.50"),
+            "{table}"
+        );
+    }
 }

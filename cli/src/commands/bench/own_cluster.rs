@@ -16,7 +16,7 @@ use crate::output;
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const STOP_WITHIN: Duration = Duration::from_secs(12);
-/// As in production.
+/// As in production. Several groups share it, because each replica prepares its segments at full size.
 const SEGMENT_SIZE_BYTES: u64 = 1024 * 1024 * 1024;
 /// The first segments are filled with zeros in the background; measuring begins when the disk has
 /// been given less than this for a second, or after this time.
@@ -34,8 +34,8 @@ pub struct ClusterArgs {
     #[arg(long, default_value_t = 1)]
     worker_threads: usize,
     /// Number of broker groups on the three brokers.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
-    groups: u32,
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=32))]
+    pub groups: u32,
     /// Override a broker setting, as in `--set raft.heartbeat_ms=50`. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
@@ -86,14 +86,14 @@ pub async fn on_cluster_of<T, F: Future<Output = anyhow::Result<T>>>(
     let mut plan = ClusterPlan::new(binary.to_owned(), dir.path());
     plan.worker_threads = arguments.worker_threads;
     plan.groups = arguments.groups;
-    plan.segment_size_bytes = SEGMENT_SIZE_BYTES;
+    plan.segment_size_bytes = SEGMENT_SIZE_BYTES / u64::from(arguments.groups.next_power_of_two());
     plan.broker_settings = arguments.settings.clone();
     plan.log = "warn".to_owned();
     plan.remoting = Remoting::Free;
     plan.kafka = with_kafka;
     let mut cluster = Cluster::start(plan)?;
     let measured = async {
-        let own = wait_for(&mut cluster, dir.path(), disk).await?;
+        let own = wait_for(&mut cluster, arguments.groups, dir.path(), disk).await?;
         measure(own).await
     };
     let outcome = tokio::select! {
@@ -107,10 +107,12 @@ pub async fn on_cluster_of<T, F: Future<Output = anyhow::Result<T>>>(
     outcome
 }
 
-async fn wait_for(cluster: &mut Cluster, dir: &Path, disk: Disk) -> anyhow::Result<OwnCluster> {
+async fn wait_for(cluster: &mut Cluster, groups: u32, dir: &Path, disk: Disk) -> anyhow::Result<OwnCluster> {
     cluster.wait_ready(READY_WITHIN).await?;
-    // The node that routes of RocketMQ 4 name.
-    cluster.transfer("group-1", Member::Broker(1)).await?;
+    // The nodes that routes of RocketMQ 4 name. This also leaves the balancer nothing to do during the measurement.
+    for (group, broker) in (1..=groups).zip(Vec::from_iter(cluster.brokers()).into_iter().cycle()) {
+        cluster.transfer(&format!("group-{group}"), broker).await?;
+    }
     let leader = cluster.wait_leader(1, READY_WITHIN).await?;
     let endpoint = format!("{};{}", cluster.access_point(leader)?, cluster.broker_access_points());
     let name_servers = cluster.remoting_nameservers();
