@@ -14,6 +14,8 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Runs the tests against this binary instead of the one of this build.
 const BINARY_VARIABLE: &str = "LEDGERMQ_BINARY";
+/// Gives every cluster at least so many broker groups.
+const GROUPS_VARIABLE: &str = "LEDGERMQ_TEST_GROUPS";
 
 /// The `ledgermq` binary of this build; built here only where `cargo test` was asked for this
 /// package alone and nobody has built it yet.
@@ -59,6 +61,9 @@ impl Bed {
         let files = Files::make()?;
         let mut plan = ClusterPlan::new(binary()?, &files.path);
         change(&mut plan)?;
+        if let Ok(groups) = std::env::var(GROUPS_VARIABLE) {
+            plan.groups = plan.groups.max(groups.parse().context(GROUPS_VARIABLE)?);
+        }
         let groups = plan.groups;
         let mut cluster = Cluster::start(plan)?;
         cluster.wait_ready(READY_WITHIN).await?;

@@ -56,6 +56,7 @@ impl Cluster {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut configs = configs(nodes, directory.path());
         configs.iter_mut().for_each(adjust);
+        configs.iter_mut().for_each(add_requested_groups);
         Self {
             nodes: configs.into_iter().map(|config| Node { config, running: None }).collect(),
             _directory: directory,
@@ -209,6 +210,14 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         }
         assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for {what}");
         std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// `LEDGERMQ_TEST_GROUPS` gives every cluster at least so many broker groups.
+fn add_requested_groups(config: &mut BrokerConfig) {
+    let Ok(groups) = std::env::var("LEDGERMQ_TEST_GROUPS") else { return };
+    for id in (1..=groups.parse().expect("LEDGERMQ_TEST_GROUPS is a number")).skip(config.groups.len()) {
+        config.groups.push(GroupEntry { id, name: format!("more-{id}"), ..config.groups[0].clone() });
     }
 }
 
