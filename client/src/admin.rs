@@ -273,6 +273,8 @@ impl Admin {
         pub fn plan_members(ChangeMembersRequest) -> MembersPlan, "change members";
         /// Adds a standby broker group to the cluster.
         pub fn add_group(AddGroupRequest) -> AddGroupResponse, "add group";
+        /// Returns where the logs of all broker groups ended at one instant during the call.
+        pub fn create_cut(CreateCutRequest) -> Cut, "create cut";
         /// Adds a topic to broker groups that do not host it yet.
         pub fn spread_topic(SpreadTopicRequest) -> UpdateTopicResponse, "spread topic";
     }

@@ -15,8 +15,8 @@ use crate::kafka::partition_groups;
 use crate::node::{BackupStream, DrainAction};
 use crate::topics::{self, lite_topics, retention, spread, topic_config};
 use crate::{
-    AdminRequest, AdminService, Error, Result, audit, consumer_groups, messages, monitoring, mqtt, nodes,
-    quotas, transactions, users,
+    AdminRequest, AdminService, Error, Result, audit, consumer_groups, cuts, messages, monitoring, mqtt,
+    nodes, quotas, transactions, users,
 };
 
 /// Invokes `$consumer!` with one row for each unary call that clients make:
@@ -109,6 +109,7 @@ macro_rules! admin_calls {
         change_members(ChangeMembersRequest) -> MembersPlan { audited on_node!(change_members) }
         plan_members(ChangeMembersRequest) -> MembersPlan { plain nodes::plan_members }
         add_group(AddGroupRequest) -> AddGroupResponse { audited nodes::add_group }
+        create_cut(CreateCutRequest) -> Cut { plain cuts::create }
         drain_node(DrainNodeRequest) -> DrainNodeResponse { audited on_node!(drain, DrainAction::Set) }
         show_drain(DrainNodeRequest) -> DrainNodeResponse { plain on_node!(drain, DrainAction::Show) }
         list_producers(ListProducersRequest) -> ListProducersResponse { plain nodes::list_producers }

@@ -151,6 +151,7 @@ outcomes! {
     ConsumerGroup(wire::ConsumerGroup),
     ConsumerGroupDeleted(wire::DeleteConsumerGroupResponse),
     ConsumerGroups(wire::ListConsumerGroupsResponse),
+    Cut(wire::CutStepResult),
     DeadLetters(wire::ListDeadLettersResponse),
     DeedNoted(bool),
     Explanation(wire::Explanation),

@@ -22,6 +22,7 @@ pub mod calls;
 mod cluster;
 pub mod codes;
 mod consumer_groups;
+mod cuts;
 mod error;
 mod group_settings;
 mod kafka;
@@ -47,6 +48,7 @@ use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::CallContext;
 
 pub use self::cluster::{Change, Cluster};
+pub use self::cuts::{CUT_PAUSE_MAX, Cutter};
 pub use self::error::{Error, ErrorKind, Result};
 pub use self::kafka::producer_transactions::PRODUCER_TRANSACTION_PREFIX;
 pub use self::monitoring::timeline::describe_event;

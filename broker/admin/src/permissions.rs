@@ -111,6 +111,7 @@ permissions! {
     Rosters: |_| AdministerCluster, between nodes: true;
     // A backup contains all messages and the encrypted secrets of all users.
     ReadBackupRequest: |_| AdministerCluster, node flag: only_by_this_node;
+    CreateCutRequest: |_| AdministerCluster;
     ListProducersRequest: |_| InspectCluster, node flag: only_by_this_node;
     ListProducerPageRequest: |_| InspectCluster, node flag: only_by_this_node;
     AskClientRequest: |_| AdministerCluster, node flag: only_by_this_node;

@@ -45,7 +45,8 @@ pub struct GroupBackup {
 }
 
 impl GroupBackup {
-    pub(crate) fn open(backup: &Path, id: u32) -> Result<Self, BackupError> {
+    /// Also opens a group that was removed from the cluster before the last run.
+    pub fn open(backup: &Path, id: u32) -> Result<Self, BackupError> {
         let group = Self::open_or_empty(backup, id)?;
         if group.list.latest == Point::default() {
             return Err(BackupError::new(
@@ -63,7 +64,7 @@ impl GroupBackup {
     }
 
     pub(crate) fn save(&self) -> Result<(), BackupError> {
-        json_file::write(&self.directory.join(LIST), &self.list)
+        json_file::write(&self.directory.join(LIST), json_file::FORMAT, &self.list)
     }
 
     pub fn id(&self) -> u32 {

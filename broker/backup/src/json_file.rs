@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
 
-const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
+/// Older releases must reject a backup with a cut, which they would ignore.
+pub(crate) const FORMAT_WITH_CUT: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct Sealed<T> {
@@ -33,9 +35,9 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> Result<Optio
     };
     let damaged = |error: serde_json::Error| BackupError::new(path, format!("is damaged: {error}"));
     let Format { format } = serde_json::from_slice(&text).map_err(damaged)?;
-    if format != FORMAT {
+    if !(FORMAT..=FORMAT_WITH_CUT).contains(&format) {
         let reason = format!(
-            "has format {format}, but this release supports format {FORMAT}; use the release that wrote it"
+            "has format {format}, but this release supports up to {FORMAT_WITH_CUT}; use the release that wrote it"
         );
         return Err(BackupError::new(path, reason));
     }
@@ -47,10 +49,10 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> Result<Optio
 }
 
 /// Durable on return, and not before the names that its directory has now.
-pub(crate) fn write<T: Serialize>(path: &Path, content: &T) -> Result<(), BackupError> {
+pub(crate) fn write<T: Serialize>(path: &Path, format: u32, content: &T) -> Result<(), BackupError> {
     let write = || {
         let directory = File::open(path.with_file_name("."))?;
-        let sealed = Sealed { format: FORMAT, content, crc32c: checksum(content)? };
+        let sealed = Sealed { format, content, crc32c: checksum(content)? };
         let partial = path.with_extension("partial");
         let mut file = File::create(&partial)?;
         file.write_all(&serde_json::to_vec_pretty(&sealed)?)?;

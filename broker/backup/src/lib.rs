@@ -1,7 +1,7 @@
 //! The files of a backup: written as a leader sends its log, read by `ledgermq restore`.
 //!
 //! ```text
-//! DIR/backup.json                  the cluster and its broker groups
+//! DIR/backup.json                  the cluster, its broker groups, and their cut at the last run
 //! DIR/<group id>/files.json        the files below, with length and checksum, and where the log ends
 //! DIR/<group id>/00000000.snapshot where the log had lost its beginning at the first run
 //! DIR/<group id>/00000001.log      the entries of one segment, or those of it that a run found new
@@ -24,6 +24,7 @@ mod group;
 mod json_file;
 mod run;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,28 @@ struct Contents {
     cluster: String,
     /// Those of the last run that finished.
     groups: Vec<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cut: Option<Cut>,
+}
+
+/// Where the logs of all broker groups ended at one instant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cut {
+    /// When its newest entry was written.
+    pub at_ms: u64,
+    /// The term and the last index, by broker group.
+    pub ends: BTreeMap<u32, (u64, u64)>,
+}
+
+impl Cut {
+    /// Whether each of its broker groups is among `groups`, and can be restored to it.
+    pub fn is_within<'a>(&self, groups: impl IntoIterator<Item = &'a GroupBackup>) -> bool {
+        let reaches = |group: &&GroupBackup| {
+            let range = group.earliest().index..=group.latest().index;
+            self.ends.get(&group.id()).is_some_and(|(_, index)| range.contains(index))
+        };
+        groups.into_iter().filter(reaches).count() == self.ends.len()
+    }
 }
 
 /// One that can be restored. Nothing is written to it.
@@ -63,6 +86,8 @@ struct Contents {
 pub struct Backup {
     pub cluster: String,
     pub groups: Vec<GroupBackup>,
+    /// `None` with one broker group, below feature level 4, and in an export.
+    pub cut: Option<Cut>,
 }
 
 impl Backup {
@@ -75,7 +100,7 @@ impl Backup {
             )
         })?;
         let groups = contents.groups.iter().map(|id| GroupBackup::open(directory, *id));
-        Ok(Self { groups: groups.collect::<Result<_, _>>()?, cluster: contents.cluster })
+        Ok(Self { groups: groups.collect::<Result<_, _>>()?, cluster: contents.cluster, cut: contents.cut })
     }
 
     /// Reads every byte.

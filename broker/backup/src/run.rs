@@ -9,7 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::chunk_file::ChunkWriter;
 use crate::group::{GroupBackup, ListedFile, Point};
-use crate::{BackupError, CONTENTS, Contents, json_file};
+use crate::{BackupError, CONTENTS, Contents, Cut, json_file};
 
 pub struct Run {
     directory: PathBuf,
@@ -43,8 +43,11 @@ impl Run {
             other => BackupError::new(directory, other),
         })?;
         let contents = json_file::read(&directory.join(CONTENTS))?;
-        let contents =
-            contents.unwrap_or_else(|| Contents { cluster: cluster.to_owned(), groups: Vec::new() });
+        let contents = contents.unwrap_or_else(|| Contents {
+            cluster: cluster.to_owned(),
+            groups: Vec::new(),
+            cut: None,
+        });
         if contents.cluster != cluster {
             let reason = format!(
                 "contains a backup of cluster {}, not of {cluster}; use another directory",
@@ -73,9 +76,9 @@ impl Run {
     }
 
     /// Once the runs of all these groups have finished.
-    pub fn finish(mut self, groups: Vec<u32>) -> Result<(), BackupError> {
-        self.contents.groups = groups;
-        json_file::write(&self.directory.join(CONTENTS), &self.contents)
+    pub fn finish(self, groups: Vec<u32>, cut: Option<Cut>) -> Result<(), BackupError> {
+        let format = if cut.is_some() { json_file::FORMAT_WITH_CUT } else { json_file::FORMAT };
+        json_file::write(&self.directory.join(CONTENTS), format, &Contents { groups, cut, ..self.contents })
     }
 }
 

@@ -22,7 +22,7 @@ fn back_up(directory: &Path, last_index: u64, pieces_max: usize) -> Result<(), B
     let mut group = run.group(1, "g")?;
     stream(&group, last_index).into_iter().take(pieces_max).try_for_each(|piece| group.take(piece))?;
     group.finish()?;
-    run.finish(vec![1])
+    run.finish(vec![1], None)
 }
 
 fn log_of(directory: &Path) -> String {

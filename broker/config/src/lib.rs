@@ -105,6 +105,9 @@ pub struct ClusterSection {
     /// false, only `ledgermq init` creates it, so lost or unmounted volumes never become an empty cluster. Set it
     /// to false in production; the systemd unit does.
     pub auto_bootstrap: bool,
+    /// Interval between the cuts to which `restore --until` can restore several broker groups. Each cut pauses
+    /// writes for about two round trips between nodes. With 0, only a backup takes a cut.
+    pub cut_interval_ms: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -325,7 +328,7 @@ impl Default for BrokerConfig {
 
 impl Default for ClusterSection {
     fn default() -> Self {
-        Self { name: "ledgermq".to_owned(), auto_bootstrap: true }
+        Self { name: "ledgermq".to_owned(), auto_bootstrap: true, cut_interval_ms: 1_000 }
     }
 }
 

@@ -235,7 +235,7 @@ records! {
     TopicReopened GroupReopened
     Seal PendingSeal
     SessionRetention
-    History HistoryEnds FollowedEpoch
+    History HistoryEnds FollowedEpoch LastCut
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

@@ -1,6 +1,7 @@
 //! `ledgermq admin backup`: what is new in the logs of all broker groups, into a directory.
 //!
-//! All leaders are asked at once, so that the groups end at nearly the same moment.
+//! A cut is taken first, and the copies reach at least that far. A copy that begins with a snapshot cannot be restored
+//! to a point before its end, so another cut and a short second round follow it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,11 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use indicatif::HumanBytes;
-use ledgermq_backup::{GroupBackup, GroupRun, Run};
+use ledgermq_backup::{Cut, GroupBackup, GroupRun, Run};
 use ledgermq_client::Admin;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::features;
 use ledgermq_common::times::date_of;
-use ledgermq_proto::admin::ClusterStatusRequest;
+use ledgermq_proto::admin::{ClusterStatusRequest, CreateCutRequest};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -27,22 +29,64 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub async fn run(admin: &Admin, to: &Path) -> anyhow::Result<(String, Value)> {
     let status = admin.cluster_status(ClusterStatusRequest {}).await?;
     let run = Arc::new(Run::begin(to, &status.cluster)?);
-    let (mut copies, mut bytes_before) = (JoinSet::new(), 0);
-    for group in status.groups.into_iter().filter(|group| !group.standby) {
+    let active: Vec<_> = status.groups.into_iter().filter(|group| !group.standby).collect();
+    // The status has no level for a group that is down.
+    let mut known = active.iter().filter(|group| group.replicas.iter().any(|replica| replica.reachable));
+    let may_cut = active.len() > 1 && known.all(|group| group.feature_level >= features::CUTS.get());
+    let mut bytes_before = 0;
+    for group in &active {
         bytes_before += run.group(group.id, &group.name)?.bytes();
-        let (admin, run) = (admin.clone(), Arc::clone(&run));
-        copies.spawn(async move { copy(&admin, &run, group.id, &group.name).await.context(group.name) });
     }
-    let mut groups = copies.join_all().await.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let mut is_second_round = false;
+    let (mut groups, cut) = loop {
+        let cut = if may_cut { Some(create_cut(admin).await?) } else { None };
+        let mut copies = JoinSet::new();
+        for group in &active {
+            let (admin, run, id, name) = (admin.clone(), Arc::clone(&run), group.id, group.name.clone());
+            copies.spawn(async move { copy(&admin, &run, id, &name).await.context(name) });
+        }
+        let groups = copies.join_all().await.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+        if cut.as_ref().is_none_or(|cut| cut.ends.len() == groups.len() && cut.is_within(&groups)) {
+            break (groups, cut);
+        }
+        if std::mem::replace(&mut is_second_round, true) {
+            bail!("a broker group was added or removed during the backup; run the same command to resume");
+        }
+    };
     groups.sort_by_key(GroupBackup::id);
+    let cut_ms = cut.as_ref().map(|cut| cut.at_ms);
     Arc::into_inner(run)
         .context("a backup task is still running")?
-        .finish(groups.iter().map(GroupBackup::id).collect())?;
+        .finish(groups.iter().map(GroupBackup::id).collect(), cut)?;
     let new_bytes = groups.iter().map(GroupBackup::bytes).sum::<u64>() - bytes_before;
     let (text, groups) = contents(&groups);
-    let text =
-        format!("{text}\n\nwrote and verified {} of new data in {}", HumanBytes(new_bytes), to.display());
-    Ok((text, json!({ "cluster": status.cluster, "new_bytes": new_bytes, "groups": groups })))
+    let text = format!(
+        "{text}{}\n\nwrote and verified {} of new data in {}",
+        cut_line(active.len(), cut_ms),
+        HumanBytes(new_bytes),
+        to.display()
+    );
+    Ok((
+        text,
+        json!({ "cluster": status.cluster, "new_bytes": new_bytes, "groups": groups, "cut_ms": cut_ms }),
+    ))
+}
+
+async fn create_cut(admin: &Admin) -> anyhow::Result<Cut> {
+    let cut = admin.create_cut(CreateCutRequest {}).await?;
+    let ends = cut.ends.iter().map(|end| (end.group_id, (end.term, end.index))).collect();
+    Ok(Cut { at_ms: cut.at_ms, ends })
+}
+
+/// Begins with a line break, and is empty for one broker group.
+pub fn cut_line(groups: usize, cut_ms: Option<u64>) -> String {
+    match cut_ms {
+        Some(at_ms) => format!("\nall broker groups end at the cut of {}", date_of(UnixMillis(at_ms))),
+        None if groups > 1 => {
+            "\nthe broker groups have no common cut, so a transaction across them may be torn".to_owned()
+        }
+        None => String::new(),
+    }
 }
 
 /// What can be restored from them.

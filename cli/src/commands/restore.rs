@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use clap::Args;
 use ledgermq_backup::Backup;
 use ledgermq_broker::BrokerConfig;
-use ledgermq_broker::process::restore::{self, Restored, restore};
+use ledgermq_broker::process::restore::{self, Restored, Target, restore};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
 use serde_json::{Value, json};
 
-use super::admin_backup::contents;
+use super::admin_backup::{contents, cut_line};
 use super::time_args::moment;
 use crate::output;
 use crate::settings::{BROKER_ENV_PREFIX, SettingsArgs, load_settings};
@@ -24,6 +24,9 @@ pub struct RestoreArgs {
     /// Restore to this point in time: 2026-12-18T10:00 in UTC, 2h for two hours ago, or Unix time.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     until: Option<UnixMillis>,
+    /// Restore each broker group to its own end or time instead of a common cut. This can tear transactions.
+    #[arg(long, conflicts_with = "check")]
+    no_cut: bool,
     /// Verify every byte of the backup and that no retained message is missing, without restoring.
     #[arg(long, conflicts_with = "until")]
     check: bool,
@@ -42,7 +45,8 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
         check(&arguments.from)?
     } else {
         let config: BrokerConfig = load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?;
-        told(&restore(&config, &arguments.from, arguments.until, arguments.allow_incomplete).await?)
+        let target = Target { until: arguments.until, ignores_cuts: arguments.no_cut };
+        told(&restore(&config, &arguments.from, target, arguments.allow_incomplete).await?)
     };
     output::line(if arguments.json { value.to_string() } else { text })?;
     Ok(ExitCode::SUCCESS)
@@ -52,13 +56,15 @@ fn check(directory: &Path) -> anyhow::Result<(String, Value)> {
     let backup = Backup::open(directory)?;
     restore::check(&backup)?;
     let (text, groups) = contents(&backup.groups);
-    let text = format!("{text}\n\nthe backup of cluster {} is complete and intact", backup.cluster);
-    Ok((text, json!({ "cluster": backup.cluster, "groups": groups })))
+    let cut_ms = backup.cut.map(|cut| cut.at_ms);
+    let cut = cut_line(backup.groups.len(), cut_ms);
+    let text = format!("{text}{cut}\n\nthe backup of cluster {} is complete and intact", backup.cluster);
+    Ok((text, json!({ "cluster": backup.cluster, "groups": groups, "cut_ms": cut_ms })))
 }
 
 fn told(restored: &[Restored]) -> (String, Value) {
     let (mut lines, mut rows) = (Vec::new(), Vec::new());
-    for Restored { group, node, end, gap } in restored {
+    for Restored { group, node, end, gap, cut_at } in restored {
         lines.push(match end {
             Some(end) if end.at.get() == 0 => {
                 format!("{group}: restored; the group had no activity before that time")
@@ -72,8 +78,9 @@ fn told(restored: &[Restored]) -> (String, Value) {
             format!("{group}: the messages before log offset {} were not in the backup", gap.log_start)
         }));
         let (index, at_ms) = end.map(|end| (end.index, end.at.get())).unzip();
-        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "incomplete": gap.is_some() }));
+        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some() }));
     }
-    lines.push("next, start all nodes, the restored ones first; messages older than their retention expire immediately".to_owned());
-    (lines.join("\n"), json!(rows))
+    let cut = cut_line(restored.len(), restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));
+    let next = "next, start all nodes, the restored ones first; messages older than their retention expire immediately";
+    (format!("{}{cut}\n{next}", lines.join("\n")), json!(rows))
 }

@@ -122,6 +122,7 @@ pub const ROWS: &[Row] = rows! {
     plan_members CHANGE_CLUSTER, ChangeMembersRequest { group: group(), node: 99 };
     add_group CHANGE_CLUSTER, AddGroupRequest { group: group() };
     exchange_rosters CHANGE_CLUSTER, Rosters {};
+    create_cut CHANGE_CLUSTER, CreateCutRequest {};
     read_backup CHANGE_CLUSTER, ReadBackupRequest { group: group() };
     read_backup CHANGE_CLUSTER, ReadBackupRequest { group: group(), only_by_this_node: true };
     change_user CHANGE_CLUSTER,

@@ -18,7 +18,7 @@ const ADMIN: &str = "
     error codes permissions
     names node
     cluster
-    lookup group_settings
+    cuts lookup group_settings
     paging
     topics
     kafka mqtt

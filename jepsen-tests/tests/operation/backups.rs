@@ -15,7 +15,7 @@ use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_jepsen_tests::bed::{Bed, binary};
 use ledgermq_jepsen_tests::kill::kill_and_restart_leader;
 use ledgermq_jepsen_tests::senders::Senders;
-use ledgermq_proto::admin::{NodeStatusRequest, ShowRetentionRequest};
+use ledgermq_proto::admin::{CreateCutRequest, NodeStatusRequest, ShowRetentionRequest};
 use serde_json::Value;
 
 use crate::disasters::offline;
@@ -165,6 +165,7 @@ async fn a_restored_cluster_has_every_message_offset_open_transaction_and_timer(
     work(&old).await?;
     let earlier = look(&old).await?;
     let until = SystemClock.now().get().to_string();
+    connect(&old.cluster.broker_access_points()).await?.admin().create_cut(CreateCutRequest {}).await?;
     kill_and_restart_leader(&mut old).await?;
     let handles = work(&old).await?;
     let latest = look(&old).await?;
@@ -288,4 +289,51 @@ async fn a_log_that_has_lost_its_beginning_is_restored_from_a_snapshot() -> Resu
     start(&mut new, &[1, 2, 3]).await?;
     assert_eq!(look(&new).await?, latest);
     new.passed().await
+}
+
+/// The messages in `debits` and in `credits`.
+fn bookings(bed: &Bed) -> Result<(u64, u64)> {
+    let count = |topic| {
+        bed.admin(&["topic", "show", topic])?["queues"][0]["max_offset"].as_u64().context("an offset")
+    };
+    Ok((count("debits")?, count("credits")?))
+}
+
+/// Only the client links the two broker groups: it sends each message after the previous one was acknowledged.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_groups_are_restored_to_one_instant() -> Result<()> {
+    let backup = tempfile::tempdir()?;
+    let mut bed = Bed::make(|plan| {
+        of_new_name(plan);
+        (plan.brokers, plan.groups) = (1, 2);
+    })
+    .await?;
+    for (topic, group) in [("debits", "group-1"), ("credits", "group-2")] {
+        bed.admin(&["topic", "create", topic, "--queues", "1", "--group", group])?;
+    }
+    let producer = connect(&bed.cluster.broker_access_points()).await?.producer();
+    let (count, mut sent) = tokio::sync::watch::channel(0);
+    let transfers = tokio::spawn(async move {
+        for topic in ["debits", "credits"].into_iter().cycle() {
+            producer.send(Message::new(topic, "1")).await.expect("stored");
+            count.send_modify(|count| *count += 1);
+        }
+    });
+    let mut runs = Vec::new();
+    for _ in 0..2 {
+        let before = *sent.borrow() + 20;
+        sent.wait_for(|sent| *sent >= before).await?;
+        let told = bed.admin(&["backup", "--to", &backup.path().display().to_string()])?;
+        runs.push((told["cut_ms"].as_u64().context("a cut")?.to_string(), before..=*sent.borrow() + 1));
+    }
+    transfers.abort();
+    for (options, range) in [(&["--until", &runs[0].0][..], &runs[0].1), (&[], &runs[1].1)] {
+        empty(&mut bed, &[1])?;
+        restore(&bed, backup.path(), options)?;
+        start(&mut bed, &[1]).await?;
+        let (debits, credits) = bookings(&bed)?;
+        ensure!((credits..=credits + 1).contains(&debits), "{debits} debits and {credits} credits");
+        ensure!(range.contains(&(debits + credits)), "{debits} + {credits} messages, not {range:?}");
+    }
+    bed.passed().await
 }

@@ -16,9 +16,12 @@
 //! |---|---|
 //! | commands are handed over in the order they were proposed | one list, one task |
 //! | a command whose proposer is gone before it was handed over is not proposed | looked at when it is taken |
+//! | a command that is proposed during a pause is handed over after it | the pauses are checked after it is taken |
 //! | a proposer always hears of its command, also when the core stops | what is dropped is [`ProposeError::OutcomeUnknown`] |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_common::NodeId;
@@ -27,7 +30,9 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout_at};
 
+use super::Group;
 use super::errors::ProposeError;
 use crate::machine::AnyAnswer;
 use crate::raft::contact::Contact;
@@ -49,9 +54,59 @@ struct Proposal {
 pub(super) struct Proposals {
     waiting: Mutex<Vec<Proposal>>,
     has_some: Notify,
+    pauses: Mutex<Pauses>,
+    resumed: Notify,
+}
+
+#[derive(Default)]
+struct Pauses {
+    last_id: u64,
+    expiries: BTreeMap<u64, Instant>,
+}
+
+impl Pauses {
+    fn unexpired(&mut self) -> &mut BTreeMap<u64, Instant> {
+        self.expiries.retain(|_, expiry| Instant::now() < *expiry);
+        &mut self.expiries
+    }
+}
+
+impl Group {
+    /// Keeps later proposals out of the log, for at most `limit`. Returns the id of the pause; pauses may overlap.
+    pub fn pause_proposals(&self, limit: Duration) -> u64 {
+        self.inner.proposals.pause(limit)
+    }
+
+    /// Ends a pause, and returns whether it was still in force.
+    pub fn resume_proposals(&self, pause: u64) -> bool {
+        self.inner.proposals.resume(pause)
+    }
 }
 
 impl Proposals {
+    fn pause(&self, limit: Duration) -> u64 {
+        let mut pauses = self.pauses.lock();
+        pauses.last_id += 1;
+        let id = pauses.last_id;
+        pauses.unexpired().insert(id, Instant::now() + limit);
+        id
+    }
+
+    fn resume(&self, pause: u64) -> bool {
+        let was_in_force = self.pauses.lock().unexpired().remove(&pause).is_some();
+        self.resumed.notify_one();
+        was_in_force
+    }
+
+    /// Waits for the pauses that have begun by now, so that a series of them cannot starve a command.
+    async fn outlast_pauses(&self) {
+        let begun = ..=self.pauses.lock().last_id;
+        let next_expiry = || self.pauses.lock().unexpired().range(begun).next().map(|(_, expiry)| *expiry);
+        while let Some(expiry) = next_expiry() {
+            let _ = timeout_at(expiry, self.resumed.notified()).await;
+        }
+    }
+
     /// The receiver is dropped unanswered if the command was, or may have been, lost on its way.
     pub(super) fn add(&self, command: Bytes) -> oneshot::Receiver<Outcome> {
         let (answer, answered) = oneshot::channel();
@@ -81,7 +136,9 @@ impl Proposals {
 pub(super) async fn hand_over(proposals: Arc<Proposals>, raft: Raft, contact: Arc<Contact>, node: NodeId) {
     loop {
         proposals.has_some.notified().await;
-        let taken = proposals.take().into_iter().filter(|proposal| !proposal.answer.is_closed());
+        let taken = proposals.take();
+        proposals.outlast_pauses().await;
+        let taken = taken.into_iter().filter(|proposal| !proposal.answer.is_closed());
         let (commands, proposers): (Vec<_>, Vec<_>) =
             taken.map(|proposal| (proposal.command, proposal.answer)).unzip();
         if commands.is_empty() {
@@ -137,6 +194,18 @@ async fn answer<E>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn commands_wait_until_every_pause_is_resumed_or_has_expired() {
+        let (proposals, start, second) = (Proposals::default(), Instant::now(), Duration::from_secs(1));
+        let (long, short) = (proposals.pause(9 * second), proposals.pause(second));
+        tokio::join!(proposals.outlast_pauses(), async {
+            assert!(proposals.resume(long));
+            proposals.pause(9 * second);
+        });
+        assert_eq!(start.elapsed(), second);
+        assert!(!proposals.resume(short) && !proposals.resume(long));
+    }
 
     #[tokio::test]
     async fn all_that_went_together_hear_when_the_core_stops() {

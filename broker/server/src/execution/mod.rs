@@ -20,6 +20,7 @@
 //! | [`catalog`], [`kafka`] | the partition catalog; consumer groups that divide partitions, and their offsets |
 //! | [`send_back`], [`new_groups`], [`group_options`] | SendBack; InitOffsets; SetGroupOptions, ListGroupOptions |
 //! | [`mqtt`] | Device: sessions of devices, their streams and retained messages |
+//! | [`cuts`] | the ends of all logs at one instant, for backups |
 //! | [`users`] | who the users are, and what administrators did |
 //! | [`quotas`] | the quota rules, and the buckets that brokers share |
 //! | [`timers`] | Recall, and what is different about delayed messages; fires what is due |
@@ -42,6 +43,7 @@ mod catalog;
 mod check_back;
 mod clients;
 mod coordinator;
+mod cuts;
 mod dead_letters;
 mod delivery;
 mod disk_room;
@@ -107,6 +109,7 @@ pub use auto_creation::AutoCreation;
 pub use beside::Beside;
 pub use check_back::check_transactions;
 pub use coordinator::sweep_consumer_groups;
+pub use cuts::keep_cuts;
 pub use dead_letters::bury_exhausted;
 pub use growth::grow_topics;
 pub use histories::follow_histories;

@@ -86,7 +86,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::PreviewReset(_) => true,
         // These ask for the barrier themselves.
         Operation::AskDrained(_) | Operation::TraceMessage(_) | Operation::ReadUsers(_) => false,
-        Operation::ChangeTopicConfig(_) => false,
+        Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
         Operation::PartitionGroup(of) => super::kafka::partition_groups::is_read_only(of),
         Operation::ChangeQuota(_) | Operation::WatchQuotas(_) | Operation::SyncQuotas(_) => false,
@@ -225,6 +225,7 @@ pub async fn execute(
         Operation::TraceMessage(request) => Answered::Trace(trace::trace(hosted, request).await?),
         Operation::ReadUsers(request) => Answered::Users(users::read(hosted, request).await?),
         Operation::ChangeUser(request) => Answered::UserChanged(users::change(hosted, request).await?),
+        Operation::Cut(step) => Answered::Cut(super::cuts::execute(hosted, step).await?),
         Operation::NoteDeed(deed) => Answered::DeedNoted(users::note(hosted, deed).await?),
         Operation::ListAudit(request) => Answered::Audit(users::audit(hosted, request)),
     };

@@ -88,5 +88,5 @@ pub fn sync(hosted: &HostedGroup, report: &wire::SyncQuotas) -> wire::QuotaLevel
 /// Whether it is one of the requests that brokers make continually, which would distort the metrics of requests.
 pub fn is_background(request: &GroupRequest) -> bool {
     let GroupRequest::Operation(wire::GroupOperation { operation }) = request else { return false };
-    matches!(operation, Some(Operation::WatchQuotas(_) | Operation::SyncQuotas(_)))
+    matches!(operation, Some(Operation::WatchQuotas(_) | Operation::SyncQuotas(_) | Operation::Cut(_)))
 }

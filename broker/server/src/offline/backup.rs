@@ -54,7 +54,7 @@ pub fn write(source: &Source, to: &Path) -> Result<Written, OfflineError> {
     let groups = plans.iter().zip(runs).map(|(plan, run)| plan.write(run)).collect::<Result<Vec<_>, _>>()?;
     let mut ids: Vec<u32> = earlier.iter().chain(&groups).map(GroupBackup::id).collect();
     ids.sort_unstable();
-    run.finish(ids)?;
+    run.finish(ids, None)?;
     Ok(Written { cluster, groups, problems })
 }
 

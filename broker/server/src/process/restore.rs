@@ -14,6 +14,7 @@
 //! Every check comes before the first write, so a rejected restore leaves the data directory as it was.
 
 mod check;
+mod target;
 
 use std::fs::{self, File};
 use std::io;
@@ -37,6 +38,8 @@ use ledgermq_state::{BrokerState, Command, ReleaseLog};
 use prost::Message as _;
 
 pub use self::check::{Gap, check};
+use self::target::Limit;
+pub use self::target::Target;
 use super::StartError;
 use super::cluster_map::{self, MapKeeper};
 use super::data_dir::DataDir;
@@ -75,6 +78,8 @@ pub struct Restored {
     pub end: Option<LogEnd>,
     /// The retained messages that the backup lacked, if that was allowed.
     pub gap: Option<Gap>,
+    /// The time of the cut at which all groups end.
+    pub cut_at: Option<UnixMillis>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -85,11 +90,11 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
-    /// Moves to `entry`, unless a restore up to `until` ends before it.
-    fn advance(&mut self, entry: &Entry, saved: &GroupBackup, until: Option<UnixMillis>) -> bool {
+    /// Moves to `entry`, unless the restore ends before it.
+    fn advance(&mut self, entry: &Entry, saved: &GroupBackup, limit: &Limit) -> bool {
         let stamp = Command::peek_stamp(&entry.payload).filter(|_| entry.kind() == Kind::Command);
         let at = self.at.max(stamp.unwrap_or_default());
-        let is_restored = until.is_none_or(|until| at <= until) || entry.index <= saved.earliest().index;
+        let is_restored = limit.includes(saved, entry, at);
         if is_restored {
             *self = Self { index: entry.index, at };
         }
@@ -97,16 +102,18 @@ impl LogEnd {
     }
 }
 
-/// Writes what `config`'s node restores of the backup in `from`: all of it, or what was proposed up to a time.
+/// Writes what `config`'s node restores of the backup in `from`.
 pub async fn restore(
     config: &BrokerConfig,
     from: &Path,
-    until: Option<UnixMillis>,
+    target: Target,
     allow_incomplete: bool,
 ) -> Result<Vec<Restored>, RestoreError> {
     config.validate().map_err(StartError::from)?;
-    let backup = Backup::open(from)?;
-    let groups = match_groups(config, &backup, until).map_err(RestoreError::Refused)?;
+    let mut backup = Backup::open(from)?;
+    let limit = &Limit::choose(from, &mut backup, target)?;
+    let cut_at = limit.cut.as_ref().map(|cut| UnixMillis(cut.at_ms));
+    let groups = match_groups(config, &backup, target.until).map_err(RestoreError::Refused)?;
     let root = &config.storage.data_dir;
     let (unfinished, finished) = (root.join(UNFINISHED), root.join("groups"));
     refuse_data(root, &finished)?;
@@ -121,7 +128,7 @@ pub async fn restore(
     }
     let mut gaps = Vec::new();
     for (_, saved) in &here {
-        match check::find_gap(saved, until)? {
+        match check::find_gap(saved, limit)? {
             Some(gap) if !allow_incomplete => return Err(gap.into()),
             gap => gaps.extend(gap),
         }
@@ -149,13 +156,13 @@ pub async fn restore(
             let directory = unfinished.join(entry.id.to_string());
             data_dir.create_durably(&directory.join("log"))?;
             let (log_end, identity) =
-                write_log(config, entry, saved, &directory, until, gap.as_ref()).await?;
+                write_log(config, entry, saved, &directory, limit, gap.as_ref()).await?;
             end = Some(log_end);
             maps.note_replica(GroupId(entry.id), Some(identity));
             File::create(directory.join(NOT_REPLICATED))?.sync_all()?;
             File::open(&directory)?.sync_all()?;
         }
-        restored.push(Restored { group: entry.name.clone(), node, end, gap });
+        restored.push(Restored { group: entry.name.clone(), node, end, gap, cut_at });
     }
     activate_added_groups(&maps, &groups);
     maps.save()?;
@@ -263,7 +270,7 @@ async fn write_log(
     group: &GroupEntry,
     saved: &GroupBackup,
     directory: &Path,
-    until: Option<UnixMillis>,
+    limit: &Limit,
     gap: Option<&Gap>,
 ) -> Result<(LogEnd, GroupIdentity), RestoreError> {
     let store = StoreConfig {
@@ -283,7 +290,7 @@ async fn write_log(
         while let Some(chunk) = file.next_chunk()? {
             let mut entries = Vec::new();
             for entry in BackupEntries::decode(chunk)?.entries {
-                if !end.advance(&entry, saved, until) {
+                if !end.advance(&entry, saved, limit) {
                     import.append(&entries).await?;
                     break 'log;
                 }

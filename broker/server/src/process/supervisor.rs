@@ -134,6 +134,8 @@ impl Supervisor {
         tasks.spawn(check_transactions(weak()));
         tasks.spawn(crate::execution::sweep_transactions(weak(), self.edge.clone()));
         tasks.spawn(crate::execution::follow_histories(weak(), self.edge.clone()));
+        let cut_interval = Duration::from_millis(config.cluster.cut_interval_ms.into());
+        tasks.spawn(crate::execution::keep_cuts(weak(), self.edge.clone(), cut_interval));
         tasks.spawn(bury_exhausted(weak()));
         tasks.spawn(fire_timers(weak()));
         tasks.spawn(keep_retention(weak()));

@@ -117,7 +117,7 @@ pub(crate) async fn back_up(
         }
         group.finish().expect("complete");
     }
-    run.finish((1..).zip(groups).map(|(id, _)| id).collect()).expect("written");
+    run.finish((1..).zip(groups).map(|(id, _)| id).collect(), None).expect("written");
     Ok(())
 }
 
@@ -253,10 +253,17 @@ fn a_backup_that_lacks_retained_messages_is_detected_and_restored_only_on_reques
 
     node.shut_down();
     std::fs::remove_dir_all(&node.config.storage.data_dir).expect("deleted");
-    let rejected = runtime.block_on(restore::restore(&node.config, incomplete.path(), None, false));
+    let rejected = runtime.block_on(restore::restore(
+        &node.config,
+        incomplete.path(),
+        restore::Target::default(),
+        false,
+    ));
     assert!(matches!(rejected, Err(RestoreError::Incomplete(_))), "{rejected:?}");
     assert!(!node.config.storage.data_dir.exists(), "a rejected restore changes nothing");
-    runtime.block_on(restore::restore(&node.config, incomplete.path(), None, true)).expect("restored");
+    runtime
+        .block_on(restore::restore(&node.config, incomplete.path(), restore::Target::default(), true))
+        .expect("restored");
     node.start();
     node.wait_ready();
     assert_eq!(kept(node, &runtime), all_kept());
@@ -280,13 +287,16 @@ fn a_restore_beside_running_members_changes_nothing_and_one_with_an_added_group_
     });
     let mut elsewhere = node.config.clone();
     elsewhere.storage.data_dir.set_file_name("elsewhere");
-    let rejected = runtime.block_on(restore::restore(&elsewhere, backup.path(), None, false));
+    let rejected =
+        runtime.block_on(restore::restore(&elsewhere, backup.path(), restore::Target::default(), false));
     assert!(rejected.expect_err("a member runs").to_string().contains("node 1 runs"));
     assert!(!elsewhere.storage.data_dir.exists());
 
     node.shut_down();
     node.config = elsewhere;
-    runtime.block_on(restore::restore(&node.config, backup.path(), None, false)).expect("restored");
+    runtime
+        .block_on(restore::restore(&node.config, backup.path(), restore::Target::default(), false))
+        .expect("restored");
     node.start();
     node.wait_ready();
     let read = ReadBackupRequest { group: "h".to_owned(), ..Default::default() };

@@ -182,7 +182,9 @@ fn backups_exports_and_recovery_have_the_kept_messages_or_report_their_damage() 
 
     for backup in [&online, &stopped] {
         std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
-        runtime.block_on(restore::restore(&node.config, backup, None, false)).expect("restored");
+        runtime
+            .block_on(restore::restore(&node.config, backup, restore::Target::default(), false))
+            .expect("restored");
         node.start();
         node.wait_ready();
         eventually("the restored table", || (read(node, "table") == expected).then_some(()));
@@ -213,7 +215,9 @@ fn offline_commands_find_the_kept_files_of_a_restored_log_and_report_missing_one
     assert!(problems.iter().all(|problem| problem.contains("lack offsets 0..5")), "{problems:?}");
 
     std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
-    runtime.block_on(restore::restore(&node.config, &online, None, false)).expect("restored");
+    runtime
+        .block_on(restore::restore(&node.config, &online, restore::Target::default(), false))
+        .expect("restored");
     assert_eq!(export(node, "later"), (bodies, Vec::new()));
     assert!(runtime.block_on(Recovery::plan(&node.config, &[])).is_ok());
 }

@@ -138,6 +138,7 @@ impl Applied {
             Command::WriteMarkers(marker) => Ok(Answer::Participated(self.write_markers(marker, effects))),
             Command::BeginHistory(command) => Ok(self.begin_history(command)),
             Command::FollowHistory(command) => Ok(self.follow_history(&command)),
+            Command::RecordCut(cut) => Ok(self.record_cut(cut)),
             Command::DeadLetter(command) => self.dead_letter(&command, payload_at, effects),
             Command::RedriveDeadLetters(command) => self.redrive(&command, effects),
             Command::AppendDelayed(command) => self.append_delayed(&command, payload_at, effects),

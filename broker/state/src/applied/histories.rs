@@ -5,6 +5,7 @@
 //! | `History` | `H` 1, its first leader epoch u32 | when it began, and where in the log |
 //! | `HistoryEnds` | `H` 2, topic u32, that epoch u32 | where each queue ended then; no record if all were empty |
 //! | `FollowedEpoch` | `H` 3, broker group u32 | its leader epoch to which the offsets of partition groups belong |
+//! | `LastCut` | `H` 4 | the newest cut of all broker groups |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use ledgermq_common::{GroupId, PhysicalOffset, QueueId, ResetMark, features};
 use super::Applied;
 use super::catalog::CatalogTopic;
 use crate::answer::Answer;
-use crate::command::{BeginHistory, FollowHistory};
+use crate::command::{BeginHistory, FollowHistory, RecordCut};
 use crate::machine::BrokerState;
 use crate::names::{CatalogId, TopicId};
 use crate::records::{RecordKey, in_map};
@@ -26,11 +27,13 @@ pub(crate) struct Histories {
     begun: BTreeMap<u32, (UnixMillis, PhysicalOffset)>,
     ends: BTreeMap<(TopicId, u32), Vec<u64>>,
     followed: BTreeMap<u32, u32>,
+    last_cut: BTreeMap<(), RecordCut>,
 }
 
 in_map! { History: b"H\x01", u32 => (UnixMillis, PhysicalOffset), histories.begun, Applied::insert_history }
 in_map! { HistoryEnds: b"H\x02", (TopicId, u32) => Vec<u64>, histories.ends }
 in_map! { FollowedEpoch: b"H\x03", u32 => u32, histories.followed }
+in_map! { LastCut: b"H\x04", () => RecordCut, histories.last_cut }
 
 /// Where the counters that clients hold start in a history: 2^45 after those of the one before, and below 2^53.
 fn first_number(history: u32) -> u64 {
@@ -79,6 +82,12 @@ impl Applied {
         }
         self.histories.followed.insert(command.group, command.to);
         self.dirty.insert(RecordKey::FollowedEpoch(command.group));
+        Answer::ConfigSet(true)
+    }
+
+    pub(super) fn record_cut(&mut self, cut: RecordCut) -> Answer {
+        self.histories.last_cut.insert((), cut);
+        self.dirty.insert(RecordKey::LastCut(()));
         Answer::ConfigSet(true)
     }
 
@@ -143,6 +152,10 @@ impl BrokerState {
     /// The last reset of a consumer group that was never reset.
     pub fn first_reset_mark(&self) -> ResetMark {
         self.applied_state().offsets.first_mark
+    }
+
+    pub fn last_cut(&self) -> Option<RecordCut> {
+        self.applied_state().histories.last_cut.get(&()).cloned()
     }
 
     pub fn followed_epoch(&self, group: GroupId) -> u32 {

@@ -1,4 +1,4 @@
-//! The commands that follow a recovery or restore. Each is its fields in the order given below.
+//! The commands that prepare or follow a recovery or restore. Each is its fields in the order given below.
 
 use std::collections::BTreeMap;
 
@@ -26,5 +26,15 @@ pub struct FollowHistory {
     pub ends: BTreeMap<(CatalogId, u32), u64>,
 }
 
+/// Where the logs of all broker groups ended at one instant. `restore --until` reads it from the home group's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordCut {
+    /// When the newest entry in the cut was written.
+    pub at: UnixMillis,
+    /// The term and the last index, by broker group.
+    pub ends: BTreeMap<u32, (u64, u64)>,
+}
+
+encoded_fields!(RecordCut { at, ends });
 encoded_fields!(BeginHistory { at });
 encoded_fields!(FollowHistory { group, from, to, ends });

@@ -82,7 +82,7 @@ pub use generation::{
 };
 pub use group_admin::{ClearConsumerGroup, ForbidTopic};
 pub use group_options::{GroupOptions, SetGroupOptions};
-pub use history::{BeginHistory, FollowHistory};
+pub use history::{BeginHistory, FollowHistory, RecordCut};
 pub use kafka::partition_groups::{
     AssignPartitions, CommitPartitionOffsets, DeletePartitionGroup, DeletePartitionOffsets,
     ExpireGroupMembers, ExpirePartitionGroups, JoinPartitionGroup, LeavePartitionGroup, MemberProfile,
@@ -288,6 +288,7 @@ commands! {
     246 EndEpoch(DecideTransaction) since TRANSACTION_EPOCHS,
     247 BeginHistory(BeginHistory) since HISTORIES,
     248 FollowHistory(FollowHistory) since HISTORIES,
+    249 RecordCut(RecordCut) since CUTS,
     180 ConfigureTopic(ConfigureTopic) since TOPIC_CONFIG,
     181 SetRevokedPerm(SetRevokedPerm) since TOPIC_CONFIG,
     182 SetKvConfig(SetKvConfig) since TOPIC_CONFIG,

@@ -99,6 +99,10 @@ pub(super) fn step(state: &BrokerState, kind: u8, a: u8, b: u8) -> Command {
                 (state.followed_epoch(GroupId(2)), [((CatalogId(1), u32::from(a % 3)), 1)].into());
             Command::FollowHistory(crate::command::FollowHistory { group: 2, from, to: b.into(), ends })
         }
+        9 if b % 8 == 5 => Command::RecordCut(crate::command::RecordCut {
+            at: UnixMillis(START),
+            ends: [(2, (a.into(), b.into()))].into(),
+        }),
         9 => time_out(state),
         10 => commit(
             member(id, Some(header.generation)),

@@ -161,6 +161,7 @@ fn filter_result(
         | Answered::Users(_)
         | Answered::UserChanged(_)
         | Answered::DeedNoted(_)
+        | Answered::Cut(_)
         | Answered::Audit(_) => {}
     }
     Ok(())

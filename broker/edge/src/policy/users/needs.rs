@@ -145,7 +145,7 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::ListQuotas(_) | Operation::WatchQuotas(_) => Intent::InspectCluster,
         Operation::ChangeQuota(_) | Operation::SyncQuotas(_) => Intent::AdministerCluster,
         Operation::ReadUsers(_) | Operation::ListAudit(_) => Intent::InspectCluster,
-        Operation::ChangeUser(_) | Operation::NoteDeed(_) => Intent::AdministerCluster,
+        Operation::ChangeUser(_) | Operation::NoteDeed(_) | Operation::Cut(_) => Intent::AdministerCluster,
     })
 }
 

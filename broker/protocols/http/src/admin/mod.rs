@@ -120,11 +120,12 @@ mod tests {
     use super::*;
 
     /// The calls that have no route, each with the reason.
-    const EXCLUDED: [(&str, &str); 6] = [
+    const EXCLUDED: [(&str, &str); 7] = [
         ("exchange_rosters", "between nodes"),
         ("node_status", "between nodes; cluster_status collects it"),
         ("ask_client", "carries frames of the remoting protocol"),
         ("read_backup", "a binary stream for `ledgermq admin backup`"),
+        ("create_cut", "a step of `ledgermq admin backup`"),
         ("list_topics", "list_topic_page replaces it"),
         ("list_producers", "list_producer_page replaces it"),
     ];

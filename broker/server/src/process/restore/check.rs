@@ -5,13 +5,12 @@
 
 use ledgermq_backup::{Backup, GroupBackup};
 use ledgermq_common::PhysicalOffset;
-use ledgermq_common::clock::UnixMillis;
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
 use ledgermq_proto::admin::{BackupBase, BackupEntries};
 use ledgermq_state::Command;
 use prost::Message as _;
 
-use super::{LogEnd, RestoreError};
+use super::{Limit, LogEnd, RestoreError};
 
 /// Longer than any `ReleaseLog` or `RaiseFeatureLevel` command; spares decoding the messages.
 const SHORT_BYTES_MAX: usize = 64;
@@ -30,11 +29,14 @@ pub struct Gap {
 
 /// Reads every byte of the backup, and fails if a file is damaged or retained messages are missing.
 pub fn check(backup: &Backup) -> Result<(), RestoreError> {
-    backup.groups.iter().try_for_each(|saved| find_gap(saved, None)?.map_or(Ok(()), |gap| Err(gap.into())))
+    backup
+        .groups
+        .iter()
+        .try_for_each(|saved| find_gap(saved, &Limit::default())?.map_or(Ok(()), |gap| Err(gap.into())))
 }
 
-/// Reads and verifies all that a restore up to `until` would read.
-pub(super) fn find_gap(saved: &GroupBackup, until: Option<UnixMillis>) -> Result<Option<Gap>, RestoreError> {
+/// Reads and verifies all that a restore up to `limit` would read.
+pub(super) fn find_gap(saved: &GroupBackup, limit: &Limit) -> Result<Option<Gap>, RestoreError> {
     let mut starts_at = PhysicalOffset(0);
     if let Some(mut file) = saved.snapshot_file().transpose()? {
         starts_at =
@@ -46,7 +48,7 @@ pub(super) fn find_gap(saved: &GroupBackup, until: Option<UnixMillis>) -> Result
         let mut file = file?;
         while let Some(chunk) = file.next_chunk()? {
             for entry in BackupEntries::decode(chunk)?.entries {
-                if !end.advance(&entry, saved, until) {
+                if !end.advance(&entry, saved, limit) {
                     break 'log;
                 }
                 if let Some(Command::ReleaseLog(release)) = short_command(&entry) {
