@@ -17,6 +17,7 @@
 //! | `[web]` | host names, proxies and origins of the HTTP API and the console |
 //! | `[access]` | whether they need a user |
 
+mod balancer;
 mod consumer_groups;
 mod failover;
 mod kafka;
@@ -35,6 +36,7 @@ use ledgermq_grpc::route::RouteEndpoints;
 use ledgermq_peers::{InvalidSetting, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};
 
+pub use self::balancer::BalancerSection;
 pub use self::consumer_groups::ConsumerGroupsSection;
 pub use self::failover::FailoverSection;
 pub use self::mqtt::MqttSection;
@@ -56,8 +58,9 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 8] = [
+pub const SOURCES: [&str; 9] = [
     include_str!("lib.rs"),
+    balancer::SOURCE,
     consumer_groups::SOURCE,
     failover::SOURCE,
     mqtt::SOURCE,
@@ -87,6 +90,7 @@ pub struct BrokerConfig {
     pub access: AccessSection,
     pub route: RouteSection,
     pub raft: RaftSection,
+    pub balancer: BalancerSection,
     pub failover: FailoverSection,
     pub web: WebSection,
     pub mqtt: MqttSection,
@@ -312,6 +316,7 @@ impl Default for BrokerConfig {
             access: AccessSection::default(),
             route: RouteSection::default(),
             raft: RaftSection::default(),
+            balancer: BalancerSection::default(),
             failover: FailoverSection::default(),
             web: WebSection::default(),
             mqtt: MqttSection::default(),
@@ -488,6 +493,7 @@ impl BrokerConfig {
             self.raft.election_timeout_min_ms + 1,
             120_000,
         )?;
+        self.balancer.validate()?;
         self.failover.validate()?;
         if !self.listen.web.is_empty() {
             socket_address("listen.web", &self.listen.web)?;

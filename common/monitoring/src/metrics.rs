@@ -112,6 +112,12 @@ metrics! {
             "Times that this replica found entries missing which it had acknowledged."
         gauge ledgermq_raft_stalled_seconds(group, index, member)
             "Time for which a Raft index of a node has been behind without advancing."
+        counter ledgermq_balancer_transfers_total(result)
+            "Leadership transfers that the balancer started on this node: moved or failed."
+        gauge ledgermq_balancer_eligible()
+            "1 while the balancer may move leaders to this node."
+        gauge ledgermq_balancer_pinned(group)
+            "1 while the transfer of an operator keeps the leader on this node."
     }
     "Transactions" {
         counter rocketmq_commit_messages_total(topic) "Transactions committed."

@@ -4,6 +4,7 @@
 mod add_group;
 mod at_leader;
 mod backup;
+pub mod balancer;
 mod counters;
 mod drain;
 mod health;

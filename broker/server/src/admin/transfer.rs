@@ -20,6 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::at_leader::{AtLeader, confirm_leadership};
+use super::balancer::respect_transfer;
 use crate::execution::HostedGroup;
 use crate::process::Node;
 
@@ -36,13 +37,14 @@ impl AtLeader for TransferLeadershipRequest {
 
     async fn here(
         &self,
-        _: &Arc<Node>,
+        node: &Arc<Node>,
         group: &HostedGroup,
         within: Duration,
     ) -> Result<TransferLeadershipResponse> {
         let from = group.group().node().get();
         if from == self.node {
             confirm_leadership(group).await?;
+            respect_transfer(node, group, self.node);
             return Ok(TransferLeadershipResponse { from, moved: false });
         }
         group.group().hand_over_to(NodeId(self.node), within).await.map_err(|error| {
@@ -58,6 +60,7 @@ impl AtLeader for TransferLeadershipRequest {
                 | HandOverError::AnotherLeads { .. } => Error::failed_precondition(text),
             }
         })?;
+        respect_transfer(node, group, self.node);
         Ok(TransferLeadershipResponse { from, moved: true })
     }
 

@@ -53,6 +53,7 @@ pub fn expose(node: &Arc<Node>) -> String {
     super::devices::expose(node.hosted_groups(), &mut out);
     expose_raft(&statuses, &mut out);
     expose_stalls(node, &mut out);
+    crate::admin::balancer::expose(node, &mut out);
     expose_syncs(&statuses, &mut out);
     expose_disks(node, &statuses, &mut out);
     out.by_label(

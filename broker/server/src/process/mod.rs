@@ -293,6 +293,10 @@ impl Broker {
             .add_service(frame_repair::service(&config.cluster.name, &data_dir))
             .add_service(admin::rosters::service(Arc::clone(&node)))
             .add_service(InterceptedService::new(forwarded, same_cluster.clone()))
+            .add_service(InterceptedService::new(
+                admin::balancer::service(Arc::clone(&node)),
+                same_cluster.clone(),
+            ))
             .add_service(InterceptedService::new(peer_admin, same_cluster));
         let peer_port = ports.peer;
         let peer_port = AbortOnDropHandle::new(raft.spawn(async move {
@@ -333,6 +337,7 @@ impl Broker {
             // Its configuration may lack groups, and sends must not be placed by a part of them.
             admin::rosters::exchange(&node).await;
         }
+        tasks.spawn(admin::balancer::run(Arc::clone(&node)));
         tasks.spawn(stalls::watch(Arc::clone(&node)));
         tasks.spawn(admin::keep_history(Arc::clone(&node), edge.clone()));
         tasks.spawn(admin::rosters::keep_current(Arc::clone(&node)));

@@ -22,6 +22,7 @@ use super::cluster_map::{ClusterMap, MapKeeper};
 use super::diverged_logs::DivergedLogs;
 use super::groups::Shared;
 use super::stalls::Stalls;
+use crate::admin::balancer::Balancer;
 use crate::config::BrokerConfig;
 use crate::execution::{Executor, HostedGroup, WaiterCount};
 use crate::metrics::Metrics;
@@ -33,6 +34,7 @@ pub struct Node {
     diverged: Arc<DivergedLogs>,
     incomplete: Mutex<BTreeMap<GroupName, String>>,
     stalls: Stalls,
+    balancer: Balancer,
     metrics: Arc<Metrics>,
     quotas: Arc<Quotas>,
     waiters: Arc<WaiterCount>,
@@ -62,6 +64,7 @@ impl Node {
             diverged: Arc::clone(&shared.diverged),
             incomplete: Mutex::default(),
             stalls: Stalls::default(),
+            balancer: Balancer::new(&shared.maps.config().balancer),
             metrics: Arc::clone(&shared.metrics),
             quotas: Arc::clone(&shared.quotas),
             waiters: Arc::clone(&shared.waiters),
@@ -106,6 +109,10 @@ impl Node {
 
     pub fn maps(&self) -> &Arc<MapKeeper> {
         &self.maps
+    }
+
+    pub fn balancer(&self) -> &Balancer {
+        &self.balancer
     }
 
     pub fn stalls(&self) -> &Stalls {

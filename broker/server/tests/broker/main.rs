@@ -2,6 +2,7 @@
 
 mod admin;
 mod auto_creation;
+mod balancer;
 mod batches;
 mod core_rules;
 mod dead_letters;

@@ -247,6 +247,8 @@ pub fn configs(nodes: usize, directory: &Path) -> Vec<BrokerConfig> {
             // A busy machine must cause no election. A killed leader is still replaced at once.
             config.raft.election_timeout_min_ms = 1_500;
             config.raft.election_timeout_max_ms = 2_500;
+            // `Cluster::leader` expects one node to lead all groups.
+            config.balancer.enabled = false;
             config.topics.auto_create = true;
             config.topics.default_queues = 4;
             config.nodes = entries.clone();
