@@ -10,7 +10,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{GroupName, TopicName};
 use ledgermq_edge::request::TopicDescription;
 use ledgermq_edge::request::topology::TopicKnowledge;
-use ledgermq_edge::request::wire::protobuf;
+use ledgermq_edge::request::wire::{protobuf, stamp};
 use ledgermq_proto::registry as pb;
 
 use crate::registry::{RegisterError, count};
@@ -172,6 +172,7 @@ fn read_topics(topics: Vec<pb::TopicRoute>) -> Result<BTreeMap<TopicName, TopicD
             config: ledgermq_edge::request::wire::topic_config::read(topic.config),
             revoked_perm: 0,
             reopened: UnixMillis(topic.reopened_ms),
+            stamp: topic.stamp.map(stamp::read),
         };
         Ok((name, description))
     };

@@ -4,8 +4,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ledgermq_common::names::excerpt;
-use ledgermq_common::{FeatureLevel, GroupName};
+use ledgermq_common::{ConsumerGroupName, FeatureLevel, GroupName, TopicName};
 use ledgermq_edge::Edge;
+use ledgermq_edge::metadata::directory::Draft;
 use ledgermq_edge::request::topology::{ClusterView, home_of};
 use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, Refused};
 use ledgermq_proto::admin as wire;
@@ -88,6 +89,18 @@ impl Cluster {
             }
         }
         Ok(None)
+    }
+
+    /// Begins to plan an operation on a topic.
+    pub(crate) async fn draft<'a>(&'a self, topic: &'a TopicName) -> Result<Draft<'a>> {
+        Ok(self.edge.metadata().draft_topic(&self.context, topic).await?)
+    }
+
+    /// Begins to plan an operation on a consumer group.
+    pub(crate) async fn draft_consumer_group(&self, name: &str) -> Result<Draft<'_>> {
+        let name =
+            ConsumerGroupName::parse(name).map_err(|error| Error::invalid_argument(error.to_string()))?;
+        Ok(self.edge.metadata().draft_consumer_group(&self.context, &name).await?)
     }
 
     pub(crate) async fn call(&self, group: &GroupName, request: GroupRequest) -> Result<GroupResponse> {

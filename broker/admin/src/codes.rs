@@ -49,6 +49,7 @@ codes! {
     ReplicaLearner "replica_learner",
     ReplicaLagging "replica_lagging",
     ReplicaStalled "replica_stalled",
+    OperationStalled "operation_stalled",
     ReplicaIncomplete "replica_incomplete",
     NodeDraining "node_draining",
     DiskNearlyFull "disk_nearly_full",

@@ -31,11 +31,23 @@ pub async fn set(
     if let Some(topic) = request.lite_bind_topic.as_deref().filter(|topic| !topic.is_empty()) {
         check_topic(cluster, topic).await?;
     }
-    let mut consumer_group = None;
-    for group in cluster.groups()? {
-        consumer_group = Some(cluster.operate(&group, Operation::SetConsumerGroup(request.clone())).await?);
-    }
+    let show = wire::ShowConsumerGroupRequest { name: request.name.clone(), with_members: false };
+    change_everywhere(cluster, &show.name, Operation::SetConsumerGroup(request)).await?;
+    let consumer_group = Some(cluster.operate(&cluster.home()?, Operation::ShowConsumerGroup(show)).await?);
     Ok(wire::SetConsumerGroupResponse { consumer_group })
+}
+
+/// The home group goes first: it rejects invalid settings, and a joining broker group copies its consumer groups.
+async fn change_everywhere(cluster: &Cluster, name: &str, step: Operation) -> Result<()> {
+    loop {
+        let (mut draft, home) = (cluster.draft_consumer_group(name).await?, cluster.home()?);
+        let mut groups = draft.all_groups();
+        groups.sort_by_key(|group| *group != home);
+        groups.iter().for_each(|group| draft.operate(group, step.clone()));
+        if draft.run().await? {
+            return Ok(());
+        }
+    }
 }
 
 /// Deletes the consumer group and the partition group of this name, or nothing if either has a member.
@@ -55,19 +67,17 @@ async fn delete_with(
     if !is_partition_group {
         check_consumer_group(cluster, &request.name).await?;
     }
-    let groups = cluster.groups()?;
     let mut deleted = is_partition_group;
-    for only_ask in [true, false] {
-        for group in &groups {
-            let request = wire::DeleteConsumerGroupRequest { only_ask, ..request.clone() };
-            let part: wire::DeleteConsumerGroupResponse =
-                cluster.operate(group, Operation::DeleteConsumerGroup(request)).await?;
-            deleted |= part.deleted;
-        }
-        if request.only_ask {
-            return Ok(wire::DeleteConsumerGroupResponse { deleted });
-        }
+    for group in cluster.groups()? {
+        let ask = wire::DeleteConsumerGroupRequest { only_ask: true, ..request.clone() };
+        let part: wire::DeleteConsumerGroupResponse =
+            cluster.operate(&group, Operation::DeleteConsumerGroup(ask)).await?;
+        deleted |= part.deleted;
     }
+    if request.only_ask || !deleted {
+        return Ok(wire::DeleteConsumerGroupResponse { deleted });
+    }
+    change_everywhere(cluster, &request.name, Operation::DeleteConsumerGroup(request.clone())).await?;
     if is_partition_group {
         partition_groups::delete(cluster, &request.name, false).await?;
     }

@@ -68,6 +68,7 @@ impl From<Refused> for Error {
             }
             Code::PreconditionFailed => ErrorKind::FailedPrecondition,
             Code::Unauthorized => ErrorKind::PermissionDenied,
+            Code::NotImplemented => ErrorKind::Unsupported,
             Code::HaNotAvailable | Code::ProxyTimeout => ErrorKind::DeadlineExceeded,
             Code::TooManyRequests => ErrorKind::Overloaded,
             _ => ErrorKind::Internal,

@@ -16,10 +16,38 @@ pub async fn copy_settings(cluster: &Cluster, to: &GroupName) -> Result<()> {
     let present = settings_in(cluster, to).await?;
     for (name, settings) in settings_in(cluster, &cluster.home()?).await? {
         if present.get(&name) != Some(&settings) {
-            cluster.operate::<()>(to, Operation::SetConsumerGroup(settings)).await?;
+            copy_one(cluster, to, settings).await?;
         }
     }
     Ok(())
+}
+
+/// Copies again if the consumer group was changed meanwhile, because that change may have come first.
+async fn copy_one(
+    cluster: &Cluster,
+    to: &GroupName,
+    mut settings: wire::SetConsumerGroupRequest,
+) -> Result<()> {
+    loop {
+        cluster.operate::<()>(to, Operation::SetConsumerGroup(settings.clone())).await?;
+        let show = wire::ShowConsumerGroupRequest { name: settings.name.clone(), with_members: false };
+        let current =
+            settings_of(cluster.operate(&cluster.home()?, Operation::ShowConsumerGroup(show)).await?);
+        if current == settings {
+            return Ok(());
+        }
+        settings = current;
+    }
+}
+
+/// The last steps of adding a broker group, which the leader of the home group repeats until they succeed.
+pub async fn finish_joining(cluster: &Cluster, group: &GroupName) -> Result<()> {
+    let metadata = cluster.edge().metadata();
+    if let Some(list) = metadata.list_groups(cluster.context(), false).await? {
+        metadata.finish_operations_before(cluster.context(), list.revision).await?;
+    }
+    copy_settings(cluster, group).await?;
+    Ok(metadata.activate_group(cluster.context(), group).await?)
 }
 
 async fn settings_in(

@@ -118,6 +118,15 @@ impl AdminService {
         audit::record(&cluster, event, Box::pin(steps(Change(cluster.clone())))).await
     }
 
+    /// Completes the addition of a broker group. For the nodes themselves: it authorizes nothing.
+    pub async fn finish_joining(
+        &self,
+        context: &CallContext,
+        group: &ledgermq_common::GroupName,
+    ) -> Result<()> {
+        Box::pin(group_settings::finish_joining(&self.cluster(context), group)).await
+    }
+
     fn cluster(&self, context: &CallContext) -> Cluster {
         Cluster { edge: self.edge.clone(), node: self.node.clone(), context: context.clone() }
     }

@@ -1,37 +1,17 @@
-//! Whether a topic or consumer group exists, according to the leaders of all broker groups.
+//! Whether a topic or consumer group exists, according to the leaders of the broker groups.
 
-use std::collections::BTreeMap;
-
-use ledgermq_common::{ConsumerGroupName, GroupName, TopicName, rocketmq_names};
+use ledgermq_common::{ConsumerGroupName, TopicName, rocketmq_names};
+pub use ledgermq_edge::metadata::directory::Described;
+use ledgermq_edge::request::Refused;
 use ledgermq_edge::request::validate::Invalid;
-use ledgermq_edge::request::{GroupRequest, GroupResponse, Refused, TopicDescription};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
 use crate::names::{new_topic_name, topic_name};
-use crate::{Cluster, Error, Result};
-
-/// A topic in each broker group that hosts it.
-pub type Described = BTreeMap<GroupName, TopicDescription>;
+use crate::{Cluster, Result};
 
 pub async fn describe(cluster: &Cluster, name: &TopicName) -> Result<Described> {
-    let mut described = BTreeMap::new();
-    for group in cluster.groups()? {
-        let request = GroupRequest::DescribeTopic(ledgermq_edge::request::DescribeTopic {
-            name: name.clone(),
-            create_if_missing: false,
-            queues: None,
-        });
-        match cluster.call(&group, request).await? {
-            GroupResponse::Topics(topics) => {
-                if let Some(topic) = topics.into_iter().next() {
-                    described.insert(group, topic);
-                }
-            }
-            other => return Err(Error::of_response(other)),
-        }
-    }
-    Ok(described)
+    Ok(cluster.edge().metadata().describe(cluster.context(), name).await?)
 }
 
 /// Whether any broker group has the consumer group.

@@ -58,9 +58,17 @@ pub(crate) async fn add_group(
     cluster: &Cluster,
     request: wire::AddGroupRequest,
 ) -> Result<wire::AddGroupResponse> {
+    // Whichever group appears after the present ones are listed is a joining one, even if this call ends early.
+    let listed = cluster.edge().metadata().list_groups(cluster.context(), false).await?.unwrap_or_default();
+    if listed.groups.iter().any(|of| of.name == request.group && of.state() >= wire::GroupState::Drained) {
+        return Err(Error::failed_precondition(format!(
+            "broker group {} has been removed; configure a new group with another id and name",
+            request.group
+        )));
+    }
     let response = cluster.node()?.add_group(cluster.context(), request.clone()).await?;
     if !request.only_by_this_node {
-        group_settings::copy_settings(cluster, &cluster.group(&request.group)?).await?;
+        group_settings::finish_joining(cluster, &cluster.group(&request.group)?).await?;
     }
     Ok(response)
 }

@@ -71,6 +71,10 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
                 "请检查该节点的磁盘延迟、CPU 负载和网络。"
             )
         }
+        Problem::OperationStalled => texts!(
+            "对 {topic}{consumer_group} 的变更长时间未完成。",
+            "相关的每个 Broker 组都有 Leader 和可用磁盘空间后，变更会自动完成。"
+        ),
         Problem::ReplicaStalled => texts!(
             "节点 {node} 上 {group} 的副本已落后且没有进展。",
             "请检查该节点的磁盘、节点间地址，以及 Leader 到该节点的网络。"

@@ -300,6 +300,8 @@ pub enum Refusal {
     QueueCount,
     #[error("the stored queue count of a topic cannot be reduced")]
     QueuesCannotShrink,
+    #[error("a later change of the topic or consumer group has been applied")]
+    StepSuperseded,
     #[error("the command is malformed")]
     Malformed,
     #[error("the transaction is unknown: it never existed, or it was decided long ago")]

@@ -113,6 +113,7 @@ pub use answer::{
 pub use applied::QueueRange;
 pub use applied::access::Audited;
 pub use applied::catalog::{CATALOG_TOPICS_MAX, CatalogTopic};
+pub use applied::directory::{OPEN_OPERATIONS_MAX, OpenOperation};
 pub use applied::generations::GENERATIONS_MAX;
 pub use applied::group_admin::FORBIDDEN_TOPICS_MAX;
 pub use applied::kafka::partition_groups::{

@@ -31,6 +31,8 @@ pub struct TopicView {
     pub revoked_perm: u8,
     /// When the topic last became writable again in this broker group; 0 if never.
     pub reopened: UnixMillis,
+    /// `None` until the directory lists the topic.
+    pub stamp: Option<std::sync::Arc<ledgermq_common::topic_stamp::TopicStamp>>,
 }
 
 impl TopicView {
@@ -383,6 +385,7 @@ fn topic_view(applied: &Applied, id: TopicId) -> Option<TopicView> {
         config: applied.topic_config(id),
         revoked_perm: applied.configs.revoked_perm,
         reopened: applied.configs.reopened.of(id),
+        stamp: applied.fences.stamps.get(&id).cloned(),
     })
 }
 

@@ -236,6 +236,7 @@ records! {
     Seal PendingSeal
     SessionRetention
     History HistoryEnds FollowedEpoch LastCut
+    GroupList LastOperation OpenOperation FailedOperation FenceFloor Fence TopicStamp
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

@@ -6,34 +6,51 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::names::TopicId;
+use super::names::{CatalogId, TopicId};
 
 const CHUNK_TOPICS: u32 = 256;
 
 /// Sorted by id, and never empty.
-type Chunk<V> = Vec<(TopicId, V)>;
+type Chunk<K, V> = Vec<(K, V)>;
 
 #[derive(Debug, Clone)]
-pub(crate) struct TopicMap<V> {
-    chunks: BTreeMap<u32, Arc<Chunk<V>>>,
+pub(crate) struct TopicMap<V, K = TopicId> {
+    chunks: BTreeMap<u32, Arc<Chunk<K, V>>>,
     len: usize,
 }
 
-impl<V> Default for TopicMap<V> {
+impl<V, K> Default for TopicMap<V, K> {
     fn default() -> Self {
         Self { chunks: BTreeMap::new(), len: 0 }
     }
 }
 
-fn chunk_number(id: &TopicId) -> u32 {
-    id.get() / CHUNK_TOPICS
+/// The number of a topic in a broker group, or in the catalog.
+pub(crate) trait TopicKey: Copy + Ord {
+    fn number(self) -> u32;
 }
 
-fn position<V>(chunk: &Chunk<V>, id: &TopicId) -> Result<usize, usize> {
+impl TopicKey for TopicId {
+    fn number(self) -> u32 {
+        self.get()
+    }
+}
+
+impl TopicKey for CatalogId {
+    fn number(self) -> u32 {
+        self.get()
+    }
+}
+
+fn chunk_number(id: &impl TopicKey) -> u32 {
+    id.number() / CHUNK_TOPICS
+}
+
+fn position<K: TopicKey, V>(chunk: &Chunk<K, V>, id: &K) -> Result<usize, usize> {
     chunk.binary_search_by_key(id, |(id, _)| *id)
 }
 
-impl<V: Clone> TopicMap<V> {
+impl<V: Clone, K: TopicKey> TopicMap<V, K> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -42,22 +59,22 @@ impl<V: Clone> TopicMap<V> {
         self.len() == 0
     }
 
-    pub(crate) fn get(&self, id: &TopicId) -> Option<&V> {
+    pub(crate) fn get(&self, id: &K) -> Option<&V> {
         let chunk = self.chunks.get(&chunk_number(id))?;
         Some(&chunk[position(chunk, id).ok()?].1)
     }
 
-    pub(crate) fn contains_key(&self, id: &TopicId) -> bool {
+    pub(crate) fn contains_key(&self, id: &K) -> bool {
         self.get(id).is_some()
     }
 
-    pub(crate) fn get_mut(&mut self, id: &TopicId) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, id: &K) -> Option<&mut V> {
         let chunk = self.chunks.get_mut(&chunk_number(id))?;
         let at = position(chunk, id).ok()?;
         Some(&mut Arc::make_mut(chunk)[at].1)
     }
 
-    pub(crate) fn get_or_insert_with(&mut self, id: TopicId, value: impl FnOnce() -> V) -> &mut V {
+    pub(crate) fn get_or_insert_with(&mut self, id: K, value: impl FnOnce() -> V) -> &mut V {
         let chunk = Arc::make_mut(self.chunks.entry(chunk_number(&id)).or_default());
         let at = position(chunk, &id).unwrap_or_else(|at| {
             chunk.insert(at, (id, value()));
@@ -67,7 +84,7 @@ impl<V: Clone> TopicMap<V> {
         &mut chunk[at].1
     }
 
-    pub(crate) fn insert(&mut self, id: TopicId, value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, id: K, value: V) -> Option<V> {
         if let Some(present) = self.get_mut(&id) {
             return Some(std::mem::replace(present, value));
         }
@@ -75,7 +92,7 @@ impl<V: Clone> TopicMap<V> {
         None
     }
 
-    pub(crate) fn remove(&mut self, id: &TopicId) -> Option<V> {
+    pub(crate) fn remove(&mut self, id: &K) -> Option<V> {
         let chunk = self.chunks.get_mut(&chunk_number(id))?;
         let at = position(chunk, id).ok()?;
         let (_, value) = Arc::make_mut(chunk).remove(at);
@@ -86,12 +103,12 @@ impl<V: Clone> TopicMap<V> {
         Some(value)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicId, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.values().flat_map(|chunk| chunk.iter()).map(|(id, value)| (id, value))
     }
 
     /// The entries with an id greater than `id`.
-    pub(crate) fn after(&self, id: TopicId) -> impl Iterator<Item = (&TopicId, &V)> {
+    pub(crate) fn after(&self, id: K) -> impl Iterator<Item = (&K, &V)> {
         let later = self
             .chunks
             .range(chunk_number(&id)..)
@@ -99,11 +116,11 @@ impl<V: Clone> TopicMap<V> {
         later.map(|(id, value)| (id, value))
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &TopicId> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(id, _)| id)
     }
 
-    pub(crate) fn into_keys(self) -> impl Iterator<Item = TopicId> {
+    pub(crate) fn into_keys(self) -> impl Iterator<Item = K> {
         self.chunks.into_values().flat_map(|chunk| (0..chunk.len()).map(move |at| chunk[at].0))
     }
 

@@ -23,6 +23,8 @@ impl RecordKey {
                 | Self::TopicRetention(_)
                 | Self::MixedTopic(_)
                 | Self::TopicConfig(_)
+                | Self::CatalogTopic(_)
+                | Self::TopicStamp(_)
         )
     }
 }
@@ -33,6 +35,8 @@ impl TopicRecords {
             Applied { topics: applied.topics.clone(), mixed: applied.mixed.clone(), ..Applied::default() };
         tables.keeping.topics = applied.keeping.topics.clone();
         tables.configs.topics = applied.configs.topics.clone();
+        tables.catalog.topics = applied.catalog.topics.clone();
+        tables.fences.stamps = applied.fences.stamps.clone();
         Self(Arc::new(tables))
     }
 
@@ -51,7 +55,9 @@ impl TopicRecords {
             .chain(queues)
             .chain(tables.keeping.topics.clone().into_keys().map(RecordKey::TopicRetention))
             .chain(tables.mixed.clone().into_keys().map(RecordKey::MixedTopic))
-            .chain(tables.configs.topics.clone().into_keys().map(RecordKey::TopicConfig));
+            .chain(tables.configs.topics.clone().into_keys().map(RecordKey::TopicConfig))
+            .chain(tables.catalog.topics.clone().into_keys().map(RecordKey::CatalogTopic))
+            .chain(tables.fences.stamps.clone().into_keys().map(RecordKey::TopicStamp));
         keys.filter_map(move |key| Some((key, tables.record(key)?)))
     }
 

@@ -32,7 +32,12 @@ pub enum ClusterCommand {
     Rejoin { group: String, node: u64 },
     /// Raise the feature level of one broker group, or of all, to the highest level that its members support.
     /// Afterwards they cannot be downgraded to a release without that level.
-    Upgrade { group: Option<String> },
+    Upgrade {
+        group: Option<String>,
+        /// Change nothing. Show the levels, and the topics about which broker groups disagree.
+        #[arg(long)]
+        dry_run: bool,
+    },
     #[command(flatten)]
     Members(MembersCommand),
     /// Add a standby broker group to the cluster. --endpoint must be one of that group's nodes.
@@ -61,7 +66,10 @@ pub async fn run(admin: &Admin, command: ClusterCommand, yes: bool) -> anyhow::R
         }
         ClusterCommand::Drain { node, no_wait } => admin_drain::drain(admin, node, !no_wait).await?,
         ClusterCommand::Undrain { node } => admin_drain::undrain(admin, node).await?,
-        ClusterCommand::Upgrade { group } => upgrade(admin, group).await?,
+        ClusterCommand::Upgrade { group, dry_run: true } => {
+            super::admin_upgrade_plan::show(admin, group).await?
+        }
+        ClusterCommand::Upgrade { group, dry_run: false } => upgrade(admin, group).await?,
         ClusterCommand::Rejoin { group, node } => {
             let request = wire::RejoinReplicaRequest {
                 group: group.clone(),

@@ -19,6 +19,7 @@ mod admin_stats;
 mod admin_timers;
 mod admin_topic_config;
 mod admin_trace;
+mod admin_upgrade_plan;
 mod admin_users;
 mod admin_why;
 mod bench;

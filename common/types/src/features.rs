@@ -134,6 +134,9 @@ pub const TRANSACTION_EPOCHS: FeatureLevel = FeatureLevel::new(4);
 /// of a week (`common/types/src/topic_config.rs`).
 pub const PARTITION_RETENTION: FeatureLevel = FeatureLevel::new(4);
 
+/// The directory of broker groups, topics and operations (`broker/state/src/applied/directory.rs`).
+pub const DIRECTORY: FeatureLevel = FeatureLevel::new(4);
+
 /// Quota rules (`broker/state/src/applied/quotas.rs`).
 pub const QUOTAS: FeatureLevel = FeatureLevel::new(3);
 

@@ -33,6 +33,7 @@ pub mod subjects;
 pub mod time_args;
 pub mod times;
 pub mod topic_config;
+pub mod topic_stamp;
 pub mod transaction_id;
 
 pub use features::FeatureLevel;

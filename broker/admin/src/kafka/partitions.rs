@@ -109,16 +109,19 @@ impl Change {
         if is_new { Ok(topic) } else { Err(already_exists(name)) }
     }
 
-    /// Repeating an interrupted call completes it.
     pub async fn add_partitions(&self, topic: &PartitionedTopic, total: u32) -> Result<()> {
-        let before = topic.queues();
-        for (group, queues) in self.plan_partitions(topic, total)? {
-            if before.get(&group) != Some(&queues) {
+        loop {
+            let mut draft = self.draft(&topic.name).await?;
+            for (group, queues) in
+                self.plan_partitions(&*self.partitioned_topic(&topic.name).await?, total)?
+            {
                 let set = wire::SetTopicQueues { topic: topic.name.to_string(), queues };
-                self.operate::<()>(&group, Operation::SetTopicQueues(set)).await?;
+                draft.operate(&group, Operation::SetTopicQueues(set));
+            }
+            if draft.run().await? {
+                return self.partitioned_topic(&topic.name).await.map(drop);
             }
         }
-        self.partitioned_topic(&topic.name).await.map(drop)
     }
 
     /// Deletes a topic in all broker groups, with the offsets in it.
@@ -130,8 +133,7 @@ impl Change {
 
     /// Changes settings in all broker groups of a topic. An empty value resets a setting.
     pub async fn configure_topic(&self, name: &TopicName, changes: Values) -> Result<()> {
-        let described = lookup::describe(self, name).await?;
-        topic_config::apply(self, name, &described, &Vec::from_iter(described.keys().cloned()), changes).await
+        topic_config::apply(self, name, &[], changes).await
     }
 
     /// Deletes the messages of partitions before an offset, or all of them. Returns the first offset of each partition

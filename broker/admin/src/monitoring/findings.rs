@@ -69,6 +69,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             format!("The replica of {group} on node {node} is {count} entries behind."),
             "Check the disk latency, CPU load and network of that node.".to_owned(),
         ),
+        Problem::OperationStalled => (
+            format!("A change of {topic}{consumer_group} has been unfinished for {} s.", count / 1_000),
+            "It finishes by itself once each of its broker groups has a leader and free disk space.".to_owned(),
+        ),
         Problem::ReplicaStalled => (
             format!("The replica of {group} on node {node} is behind and does not advance."),
             "Check that node's disk, its peer address, and the network from the leader to it.".to_owned(),

@@ -18,6 +18,6 @@ pub async fn set(
     cluster: &Cluster,
     request: wire::SetLiteTopicRequest,
 ) -> Result<wire::SetLiteTopicResponse> {
-    cluster.operate_on_hosts::<()>(&cluster.groups()?, Operation::SetLiteTopic(request)).await?;
+    super::change_parts(cluster, &request.topic, Operation::SetLiteTopic(request.clone())).await?;
     Ok(wire::SetLiteTopicResponse {})
 }

@@ -1,7 +1,7 @@
 //! Topics. Each broker group stores its own part of a topic; the service merges the responses of their leaders.
 //!
-//! An interrupted creation leaves the topic in some broker groups. A retry creates the rest, because an existing
-//! topic with the same settings counts as created.
+//! Every change is an operation of the [directory](ledgermq_edge::metadata::directory): a `plan_` function validates it
+//! and adds its steps to a draft, which changes nothing until it runs.
 
 pub mod lite_topics;
 pub mod retention;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{READ_QUEUES, WRITE_QUEUES};
 use ledgermq_common::{GroupName, TopicName, rocketmq_names};
+use ledgermq_edge::metadata::directory::{Draft, growth_home};
 use ledgermq_edge::request::{CallContext, CreateTopic, GroupRequest, GroupResponse, TopicDescription};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -24,8 +25,6 @@ use crate::names::{new_topic_name, topic_name};
 use crate::paging::{fit, page_size};
 use crate::{Change, Cluster, Error, Result};
 
-/// How often a call that waits for a FIFO topic to grow reads its progress.
-const GROWTH_POLL: Duration = Duration::from_millis(20);
 const CATALOG_UPDATE_WITHIN: Duration = Duration::from_secs(2);
 
 pub async fn create(
@@ -34,15 +33,24 @@ pub async fn create(
 ) -> Result<wire::CreateTopicResponse> {
     rocketmq_names::unreserved_topic(&request.name)
         .map_err(|error| Error::invalid_argument(error.to_string()))?;
-    create_any(cluster, request).await
+    let name = new_topic_name(&request.name)?;
+    let created = loop {
+        let mut draft = cluster.draft(&name).await?;
+        plan_creation(cluster, &mut draft, &name, &request).await?;
+        let created = draft.queues().len() > draft.described.len();
+        if draft.run().await? {
+            break created;
+        }
+    };
+    Ok(wire::CreateTopicResponse { topic: Some(current(cluster, &name).await?), created })
 }
 
-/// As [`create`], also with the name of a system topic.
-pub async fn create_any(
+async fn plan_creation(
     cluster: &Cluster,
-    request: wire::CreateTopicRequest,
-) -> Result<wire::CreateTopicResponse> {
-    let name = new_topic_name(&request.name)?;
+    draft: &mut Draft<'_>,
+    name: &TopicName,
+    request: &wire::CreateTopicRequest,
+) -> Result<()> {
     let known = u8::try_from(request.message_type).ok().and_then(MessageType::from_number);
     let message_type = match (request.message_type, known) {
         // Unspecified.
@@ -62,9 +70,10 @@ pub async fn create_any(
             ledgermq_common::limits::TOPIC_QUEUES_MAX
         )));
     }
-    let groups = groups_to_use(cluster, &request.groups)?;
-    let before = describe(cluster, &name).await?;
-    reject_partly_deleted(&name, &before)?;
+    let mut groups = groups_to_use(cluster, draft, &request.groups)?;
+    let before = draft.described.clone();
+    reject_partly_deleted(name, &before)?;
+    groups.retain(|group| !before.contains_key(group));
     let differs = |topic: &TopicDescription| {
         topic.message_type != message_type || request.queues != 0 && topic.queues != request.queues
     };
@@ -75,26 +84,48 @@ pub async fn create_any(
             topic.message_type.name()
         )));
     }
-    if groups.iter().any(|group| !before.contains_key(group))
-        && let Some(answer) = spread::instead_of_creating(cluster, &request, &before).await?
-    {
-        return Ok(answer);
+    // Creating a topic that is in use as a new one would split its message groups.
+    if !groups.is_empty() && spread::is_in_use(cluster, &before).await? {
+        if message_type == MessageType::Lite && request.groups.is_empty() {
+            return Ok(());
+        }
+        return spread::plan(cluster, draft, name, &groups).await;
     }
-    let mut described = BTreeMap::new();
-    for group in groups {
-        let create = CreateTopic { name: name.clone(), queues: request.queues, message_type };
-        match cluster.call(&group, GroupRequest::CreateTopic(create)).await? {
-            GroupResponse::Topics(topics) => {
-                if let Some(topic) = topics.into_iter().next() {
-                    described.insert(group, topic);
-                }
-            }
-            other => return Err(Error::of_response(other)),
+    let create =
+        GroupRequest::CreateTopic(CreateTopic { name: name.clone(), queues: request.queues, message_type });
+    for group in &groups {
+        draft.push(group, &create);
+        if let Some(model) = before.values().next() {
+            spread::plan_settings(cluster, draft, model, group, false).await?;
         }
     }
-    let created = described.keys().any(|group| !before.contains_key(group));
-    let topic = merge(&described).ok_or_else(Error::wrong_response)?;
-    Ok(wire::CreateTopicResponse { topic: Some(topic), created })
+    Ok(())
+}
+
+/// The topic after a change.
+async fn current(cluster: &Cluster, name: &TopicName) -> Result<wire::Topic> {
+    let described = describe(cluster, name).await?;
+    let mut topic = merge(&described).ok_or_else(|| no_such_topic(name))?;
+    if topic.generation > 0 {
+        topic.draining = draining(&shown(cluster, &described).await?);
+    }
+    Ok(topic)
+}
+
+/// Executes one step in each broker group that has the topic, and returns those groups.
+async fn change_parts(cluster: &Cluster, topic: &str, step: Operation) -> Result<Vec<GroupName>> {
+    let name = topic_name(topic)?;
+    loop {
+        let mut draft = cluster.draft(&name).await?;
+        let groups = Vec::from_iter(draft.described.keys().cloned());
+        if groups.is_empty() {
+            return Err(ledgermq_edge::request::topic_not_found(topic).into());
+        }
+        groups.iter().for_each(|group| draft.operate(group, step.clone()));
+        if draft.run().await? {
+            return Ok(groups);
+        }
+    }
 }
 
 /// All topics in one response, for clients that do not use [`list_page`].
@@ -159,91 +190,57 @@ pub async fn update(
             request.queues
         )));
     }
-    let described = describe(cluster, &name).await?;
-    let Some(first) = described.values().next() else { return Err(no_such_topic(&name)) };
-    reject_partly_deleted(&name, &described)?;
+    let changed = loop {
+        let mut draft = cluster.draft(&name).await?;
+        let changed = plan_growth(cluster, &mut draft, &name, request.queues).await?;
+        if draft.run().await? {
+            break changed;
+        }
+    };
+    Ok(wire::UpdateTopicResponse { topic: Some(current(cluster, &name).await?), changed })
+}
+
+/// Returns whether the topic will change.
+async fn plan_growth(
+    cluster: &Cluster,
+    draft: &mut Draft<'_>,
+    name: &TopicName,
+    queues: u32,
+) -> Result<bool> {
+    let described = draft.described.clone();
+    let Some(first) = described.values().next() else { return Err(no_such_topic(name)) };
+    reject_partly_deleted(name, &described)?;
+    let is_growing = growing_to(cluster, &described).await?.is_some();
     let open = |topic: &TopicDescription| topic.read_queues().max(topic.write_queues());
-    if let Some((group, topic)) = described.iter().find(|(_, topic)| open(topic) > request.queues) {
-        let is_growing =
-            topic.message_type == MessageType::Fifo && growing_to(cluster, &described).await?.is_some();
-        let queues = open(topic);
+    if let Some((group, present)) =
+        described.iter().map(|(group, topic)| (group, open(topic))).find(|(_, open)| *open > queues)
+    {
         return Err(match is_growing {
-            true => Error::failed_precondition(format!("topic {name} is growing to {queues} queues")),
+            true => Error::failed_precondition(format!("topic {name} is growing to {present} queues")),
             false => Error::invalid_argument(format!(
-                "queues = {}: topic {name} has {queues} in group {group}, and that number cannot decrease \
-                 with this call; use `ledgermq admin topic configure`",
-                request.queues
+                "queues = {queues}: topic {name} has {present} in group {group}, and that number cannot decrease \
+                 with this call; use `ledgermq admin topic configure`"
             )),
         });
     }
-    let changed =
-        if described.values().any(|topic| topic.read_queues().min(topic.write_queues()) < topic.queues) {
-            let groups = Vec::from_iter(described.keys().cloned());
-            let counts = [READ_QUEUES.to(request.queues), WRITE_QUEUES.to(request.queues)];
-            topic_config::apply(cluster, &name, &described, &groups, counts.into()).await?;
-            described.values().any(|topic| topic.read_queues().min(topic.write_queues()) != request.queues)
-        } else if first.message_type == MessageType::Fifo {
-            grow(cluster, &name, &described, request.queues, Operation::GrowTopic).await?
-        } else {
-            let changed = described.values().any(|topic| topic.queues != request.queues);
-            for group in described.keys() {
-                let set = wire::SetTopicQueues { topic: name.to_string(), queues: request.queues };
-                cluster.operate::<()>(group, Operation::SetTopicQueues(set)).await?;
-            }
-            changed
-        };
-    let described = describe(cluster, &name).await?;
-    let mut topic = merge(&described).ok_or_else(|| no_such_topic(&name))?;
-    if topic.generation > 0 {
-        topic.draining = draining(&shown(cluster, &described).await?);
+    let in_use = |topic: &TopicDescription| topic.read_queues().min(topic.write_queues());
+    if described.values().any(|topic| in_use(topic) < topic.queues) {
+        let counts = [READ_QUEUES.to(queues), WRITE_QUEUES.to(queues)];
+        topic_config::plan(cluster, draft, name, &[], counts.into()).await?;
+    } else if first.message_type == MessageType::Fifo {
+        draft.resize(queues, false)?;
+    } else {
+        let set = wire::SetTopicQueues { topic: name.to_string(), queues };
+        described.keys().for_each(|group| draft.operate(group, Operation::SetTopicQueues(set.clone())));
     }
-    Ok(wire::UpdateTopicResponse { topic: Some(topic), changed })
-}
-
-/// Whether the topic grew.
-pub async fn grow(
-    cluster: &Cluster,
-    name: &TopicName,
-    described: &Described,
-    queues: u32,
-    operation: fn(wire::GrowTopic) -> Operation,
-) -> Result<bool> {
-    let home = home_of(described).ok_or_else(|| no_such_topic(name))?;
-    let (mut present, mut joining) = (Vec::new(), Vec::new());
-    for (group, topic) in described {
-        let list = if spread::has_only_joined(group, topic) { &mut joining } else { &mut present };
-        list.push(queues_in((group, topic)));
-    }
-    let begin = wire::GrowTopic { topic: name.to_string(), queues, present, joining };
-    let mut state: wire::GrowthState = cluster.operate(&home, operation(begin)).await?;
-    let changed = state.next.is_some();
-    while state.next.is_some() {
-        if cluster.context().remaining() <= GROWTH_POLL {
-            return Err(Error::deadline_exceeded(format!(
-                "topic {name} is growing to {queues} queues in each group; `ledgermq admin topic show` reports the progress"
-            )));
-        }
-        tokio::time::sleep(GROWTH_POLL).await;
-        let describe = wire::DescribeGrowth { topic: name.to_string() };
-        state = cluster.operate(&home, Operation::DescribeGrowth(describe)).await?;
-    }
-    Ok(changed)
-}
-
-pub fn queues_in((group, topic): (&GroupName, &TopicDescription)) -> wire::GroupQueues {
-    wire::GroupQueues { group: group.to_string(), queues: topic.queues }
-}
-
-/// The group that drives the topic's growth.
-fn home_of(described: &Described) -> Option<GroupName> {
-    let placements = described.values().filter_map(|topic| topic.placement.as_ref());
-    let newest = placements.max_by_key(|placement| placement.generation);
-    newest.map(|placement| placement.layout.home()).or_else(|| described.keys().next()).cloned()
+    Ok(is_growing || described.values().any(|topic| in_use(topic) != queues))
 }
 
 /// The queue count of the next generation, while the topic grows.
 async fn growing_to(cluster: &Cluster, described: &Described) -> Result<Option<u32>> {
-    let (Some(home), Some(topic)) = (home_of(described), described.values().next()) else { return Ok(None) };
+    let (Some(home), Some(topic)) = (growth_home(described), described.values().next()) else {
+        return Ok(None);
+    };
     if topic.message_type != MessageType::Fifo {
         return Ok(None);
     }
@@ -277,7 +274,10 @@ fn draining(shown: &wire::ShowTopicResponse) -> Vec<String> {
 /// A FIFO topic that is missing in a broker group of its layout was partly deleted. The rest must not be taken
 /// for a new topic of the same name.
 pub fn reject_partly_deleted(name: &TopicName, described: &Described) -> Result<()> {
-    let placements = described.values().filter_map(|topic| topic.placement.as_ref());
+    // The layout of a topic without order only says where it was when a group joined. The stamp has replaced it.
+    let placed =
+        described.values().filter(|topic| topic.message_type == MessageType::Fifo || topic.stamp.is_none());
+    let placements = placed.filter_map(|topic| topic.placement.as_ref());
     let mut groups = placements.flat_map(|placement| placement.layout.groups()).map(|(group, _)| group);
     match groups.find(|group| !described.contains_key(*group)) {
         None => Ok(()),
@@ -292,25 +292,30 @@ pub async fn delete(
     request: wire::DeleteTopicRequest,
 ) -> Result<wire::DeleteTopicResponse> {
     let name = topic_name(&request.name)?;
-    let described = describe(cluster, &name).await?;
-    if described.is_empty() {
-        return Err(no_such_topic(&name));
-    }
-    for group in described.keys() {
-        delete_in(cluster, group, &name).await?;
-    }
-    update_catalog(cluster, &name).await;
-    Ok(wire::DeleteTopicResponse {})
-}
-
-async fn delete_in(cluster: &Cluster, group: &GroupName, name: &TopicName) -> Result<()> {
-    match cluster.call(group, GroupRequest::DeleteTopic(name.clone())).await? {
-        GroupResponse::Done => Ok(()),
-        other => Err(Error::of_response(other)),
+    if delete_parts(cluster, &name, None).await? {
+        Ok(wire::DeleteTopicResponse {})
+    } else {
+        Err(no_such_topic(&name))
     }
 }
 
-/// Removes a deleted topic from the partition catalog. If this fails, the next lookup of the name does it.
+/// Deletes a topic in one broker group or in all, and returns whether it was there.
+async fn delete_parts(cluster: &Cluster, name: &TopicName, only: Option<&GroupName>) -> Result<bool> {
+    loop {
+        let mut draft = cluster.draft(name).await?;
+        let groups = draft.described.keys().filter(|group| only.is_none_or(|only| only == *group));
+        let (groups, is_recorded) = (Vec::from_iter(groups.cloned()), draft.is_recorded());
+        groups.iter().for_each(|group| draft.push(group, &GroupRequest::DeleteTopic(name.clone())));
+        if draft.run().await? {
+            if !is_recorded && !groups.is_empty() {
+                update_catalog(cluster, name).await;
+            }
+            return Ok(!groups.is_empty());
+        }
+    }
+}
+
+/// Removes a deleted topic from the partition catalog. If this fails, the next topic of that name replaces the entry.
 async fn update_catalog(cluster: &Cluster, name: &TopicName) {
     let deadline = cluster.context().deadline.min(Instant::now() + CATALOG_UPDATE_WITHIN);
     let context = CallContext { deadline, ..cluster.context().clone() };
@@ -322,9 +327,7 @@ async fn update_catalog(cluster: &Cluster, name: &TopicName) {
 impl Change {
     /// Deletes a topic in one broker group. Succeeds if the topic is not there.
     pub async fn delete_topic_in(&self, group: &GroupName, name: &TopicName) -> Result<()> {
-        delete_in(self, group, name).await?;
-        update_catalog(self, name).await;
-        Ok(())
+        delete_parts(self, name, Some(group)).await.map(drop)
     }
 }
 
@@ -360,10 +363,11 @@ fn generation_of(topic: &TopicDescription) -> u32 {
     topic.placement.as_ref().map_or(0, |placement| placement.generation)
 }
 
-pub fn groups_to_use(cluster: &Cluster, wanted: &[String]) -> Result<Vec<GroupName>> {
+/// The named broker groups, or all that take new topics.
+fn groups_to_use(cluster: &Cluster, draft: &Draft<'_>, wanted: &[String]) -> Result<Vec<GroupName>> {
     let all = cluster.groups()?;
     if wanted.is_empty() {
-        return Ok(all);
+        return Ok(draft.open_groups());
     }
     wanted
         .iter()

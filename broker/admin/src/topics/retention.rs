@@ -5,12 +5,13 @@ use ledgermq_proto::admin::group_operation::Operation;
 
 use crate::{Cluster, Result};
 
-/// A retry completes an interrupted change.
 pub async fn set(
     cluster: &Cluster,
     request: wire::SetTopicRetentionRequest,
 ) -> Result<wire::RetentionResponse> {
-    let parts = cluster.operate_on_hosts(&cluster.groups()?, Operation::SetTopicRetention(request)).await?;
+    let show = wire::ShowRetentionRequest { topic: request.topic.clone() };
+    let groups = super::change_parts(cluster, &show.topic, Operation::SetTopicRetention(request)).await?;
+    let parts = cluster.operate_on_hosts(&groups, Operation::ShowRetention(show)).await?;
     Ok(wire::RetentionResponse { parts })
 }
 

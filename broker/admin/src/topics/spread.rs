@@ -5,19 +5,21 @@
 //! | FIFO | by a new generation, once the broker groups have joined |
 //! | LITE | rejected: a hash over all queues locates each lite topic |
 //! | any other | by their message ids, a few seconds later (`ledgermq_edge::metadata::send_targets`) |
-//!
-//! An interrupted request does no harm, and a retry completes it.
 
 use ledgermq_common::message::MessageType;
+use ledgermq_common::topic_config::{
+    PERM, READ_QUEUES, RETENTION_BYTES, RETENTION_BYTES_ACTIVE, RETENTION_MS, RETENTION_WEEK, WRITE_QUEUES,
+};
 use ledgermq_common::{GroupName, TopicName, features};
+use ledgermq_edge::metadata::directory::{Draft, has_only_joined, queues_in};
 use ledgermq_edge::request::TopicDescription;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
 use crate::group_settings::copy_settings;
-use crate::lookup::{self, Described};
+use crate::lookup::Described;
 use crate::names::topic_name;
-use crate::topics::{self, lite_topics, retention, topic_config};
+use crate::topics::{self, lite_topics, topic_config};
 use crate::{Cluster, Error, Result};
 
 pub async fn spread(
@@ -25,83 +27,127 @@ pub async fn spread(
     request: wire::SpreadTopicRequest,
 ) -> Result<wire::UpdateTopicResponse> {
     let name = topic_name(&request.name)?;
-    let groups = topics::groups_to_use(cluster, &request.groups)?;
-    let described = lookup::describe(cluster, &name).await?;
-    topics::reject_partly_deleted(&name, &described)?;
-    let join = joining(cluster, &name, &described).await?;
-    if let Some(group) = cluster.group_below(features::ROSTERS).await? {
+    let before = loop {
+        let mut draft = cluster.draft(&name).await?;
+        let (groups, before) =
+            (topics::groups_to_use(cluster, &draft, &request.groups)?, topics::merge(&draft.described));
+        plan(cluster, &mut draft, &name, &groups).await?;
+        if draft.run().await? {
+            break before.unwrap_or_default();
+        }
+    };
+    let topic = topics::current(cluster, &name).await?;
+    let changed = (&topic.groups, topic.generation) != (&before.groups, before.generation);
+    Ok(wire::UpdateTopicResponse { topic: Some(topic), changed })
+}
+
+pub(super) async fn plan(
+    cluster: &Cluster,
+    draft: &mut Draft<'_>,
+    name: &TopicName,
+    groups: &[GroupName],
+) -> Result<()> {
+    let described = draft.described.clone();
+    topics::reject_partly_deleted(name, &described)?;
+    let model = described.values().max_by_key(|topic| (topic.queues, std::cmp::Reverse(topic.created)));
+    let model = model.ok_or_else(|| topics::no_such_topic(name))?;
+    let join = joining(cluster, model, &described).await?;
+    if !draft.is_recorded()
+        && let Some(group) = cluster.group_below(features::ROSTERS).await?
+    {
         return Err(Error::failed_precondition(format!(
             "broker group {group} is below feature level {}; raise it with `ledgermq admin cluster upgrade`",
             features::ROSTERS
         )));
     }
-    let model =
-        described.values().max_by_key(|topic| topic.queues).ok_or_else(|| topics::no_such_topic(&name))?;
-    for group in &groups {
-        if described.get(group).is_none_or(|topic| has_only_joined(group, topic)) {
+    for group in groups {
+        // An unrecorded spread that was interrupted leaves a part without settings.
+        let is_unfinished = |topic: &TopicDescription| {
+            has_only_joined(group, topic)
+                && topic.config.with([RETENTION_MS.to("")]).is_empty()
+                && !draft.is_recorded()
+        };
+        if described.get(group).is_none_or(is_unfinished) {
             copy_settings(cluster, group).await?;
-            cluster.operate::<()>(group, Operation::JoinTopic(join.clone())).await?;
-            if !described.contains_key(group) {
-                topic_config::copy(cluster, model, group).await?;
-            }
+            draft.operate(group, Operation::JoinTopic(join.clone()));
+            plan_settings(cluster, draft, model, group, true).await?;
         }
     }
-    // The queue counts of the groups that had the topic stay as they are.
-    let mut now = lookup::describe(cluster, &name).await?;
-    let mut updated = wire::UpdateTopicResponse { topic: topics::merge(&now), changed: false };
-    if model.message_type == MessageType::Fifo
-        && model.read_queues().min(model.write_queues()) == model.queues
-    {
-        let update = wire::UpdateTopicRequest { name: request.name, queues: join.queues };
-        updated = topics::update(cluster, update).await?;
-    } else if model.message_type == MessageType::Fifo {
-        let queues = model.write_queues().max(1);
-        updated.changed = topics::grow(cluster, &name, &now, queues, Operation::ResizeTopic).await?;
-        now = lookup::describe(cluster, &name).await?;
-        updated.topic = topics::merge(&now);
+    if model.message_type == MessageType::Fifo {
+        let is_restricted = model.read_queues().min(model.write_queues()) < model.queues;
+        draft.resize(model.write_queues().max(1), is_restricted)?;
     }
-    updated.changed |= groups.iter().any(|group| !described.contains_key(group));
-    Ok(updated)
+    Ok(())
 }
 
-/// Spreads a topic that is in use when a create request names broker groups that lack it: creating it there as a new
-/// topic would split its message groups. `None` if it can be created as a new topic.
-pub async fn instead_of_creating(
+/// Gives a new part the settings of `model`. Only one that `has_joined` also gets its queue counts and permission.
+pub(super) async fn plan_settings(
     cluster: &Cluster,
-    request: &wire::CreateTopicRequest,
-    described: &Described,
-) -> Result<Option<wire::CreateTopicResponse>> {
-    let Some(first) = described.values().next() else { return Ok(None) };
-    if first.message_type == MessageType::Lite {
-        let show = wire::ShowLiteTopicsRequest { topic: request.name.clone(), from: None, max: 1 };
-        if lite_topics::show(cluster, show).await?.lite_topics.is_empty() {
-            return Ok(None);
-        }
-        if request.groups.is_empty() {
-            return Ok(Some(wire::CreateTopicResponse { topic: topics::merge(described), created: false }));
-        }
-    } else {
-        let queues = topics::shown(cluster, described).await?.queues;
-        if queues.iter().all(|queue| queue.max_offset == 0)
-            || cluster.group_below(features::ROSTERS).await?.is_some()
-        {
-            return Ok(None);
-        }
+    draft: &mut Draft<'_>,
+    model: &TopicDescription,
+    group: &GroupName,
+    has_joined: bool,
+) -> Result<()> {
+    let shared = model.config.with([READ_QUEUES.to(""), WRITE_QUEUES.to(""), PERM.to("")]);
+    draft.create_with(shared.values());
+    // The retention has its own command, which needs no feature level. Joining copies it.
+    if !has_joined && let Some(retention_ms) = retention_of(cluster, &model.name, &draft.described).await? {
+        let set = wire::SetTopicRetentionRequest {
+            topic: model.name.to_string(),
+            retention_ms: Some(retention_ms),
+        };
+        draft.operate(group, Operation::SetTopicRetention(set));
     }
-    let request = wire::SpreadTopicRequest { name: request.name.clone(), groups: request.groups.clone() };
-    let spread = spread(cluster, request).await?;
-    Ok(Some(wire::CreateTopicResponse { topic: spread.topic, created: spread.changed }))
+    let mut settings =
+        (if has_joined { &model.config } else { &shared }).with([RETENTION_MS.to("")]).values();
+    let knows = |level| cluster.edge().router().all_know(cluster.context(), group, level);
+    if settings.is_empty() || !(has_joined || knows(features::TOPIC_CONFIG).await?) {
+        return Ok(());
+    }
+    if has_joined {
+        settings.extend([READ_QUEUES.to(model.read_queues()), WRITE_QUEUES.to(model.write_queues())]);
+    }
+    if !knows(features::PARTITION_RETENTION).await? {
+        settings.retain(|key, _| ![RETENTION_BYTES_ACTIVE.key, RETENTION_WEEK.key].contains(&key.as_str()));
+    } else if settings.contains_key(RETENTION_BYTES.key) {
+        // A copy does not count as setting the limit again.
+        settings.entry(RETENTION_BYTES_ACTIVE.key.to_owned()).or_default();
+    }
+    draft.operate(group, topic_config::step(&model.name, settings, false));
+    Ok(())
 }
 
-/// Whether the broker group joined the topic later, and no generation routes sends to it yet.
-pub fn has_only_joined(group: &GroupName, topic: &TopicDescription) -> bool {
-    topic.placement.as_ref().is_some_and(|placement| placement.layout.queues_of(group) == 0)
+/// Whether another broker group must join the topic, instead of creating it.
+pub(super) async fn is_in_use(cluster: &Cluster, described: &Described) -> Result<bool> {
+    let Some(first) = described.values().next() else { return Ok(false) };
+    if first.message_type == MessageType::Lite {
+        let show = wire::ShowLiteTopicsRequest { topic: first.name.to_string(), from: None, max: 1 };
+        return Ok(!lite_topics::show(cluster, show).await?.lite_topics.is_empty());
+    }
+    let is_used = first.placement.is_some()
+        || topics::shown(cluster, described).await?.queues.iter().any(|queue| queue.max_offset > 0);
+    Ok(is_used && (first.stamp.is_some() || cluster.group_below(features::ROSTERS).await?.is_none()))
+}
+
+/// The longest retention that was set for a part of the topic; 0 means for ever.
+async fn retention_of(cluster: &Cluster, name: &TopicName, described: &Described) -> Result<Option<u64>> {
+    let show = Operation::ShowRetention(wire::ShowRetentionRequest { topic: name.to_string() });
+    let parts: Vec<wire::RetentionPart> =
+        cluster.operate_on_hosts(&Vec::from_iter(described.keys().cloned()), show).await?;
+    Ok(parts
+        .iter()
+        .filter(|part| part.own_retention)
+        .map(|part| part.retention_ms)
+        .max_by_key(|ms| (*ms == 0, *ms)))
 }
 
 /// The topic as a joining broker group receives it.
-async fn joining(cluster: &Cluster, name: &TopicName, described: &Described) -> Result<wire::JoinTopic> {
-    let widest =
-        described.values().max_by_key(|topic| topic.queues).ok_or_else(|| topics::no_such_topic(name))?;
+async fn joining(
+    cluster: &Cluster,
+    widest: &TopicDescription,
+    described: &Described,
+) -> Result<wire::JoinTopic> {
+    let name = &widest.name;
     if widest.message_type == MessageType::Lite {
         return Err(Error::failed_precondition(format!(
             "topic {name} has lite topics, which cannot move; create another topic in the new groups"
@@ -116,15 +162,14 @@ async fn joining(cluster: &Cluster, name: &TopicName, described: &Described) -> 
             };
             (newest.generation, newest.layout.groups().iter().map(entry).collect())
         }
-        None => (0, described.iter().map(topics::queues_in).collect()),
+        None => (0, described.iter().map(queues_in).collect()),
     };
-    let kept = retention::show(cluster, wire::ShowRetentionRequest { topic: name.to_string() }).await?;
     Ok(wire::JoinTopic {
         topic: name.to_string(),
         queues: widest.queues,
         message_type: widest.message_type.number().into(),
         generation,
         layout,
-        retention_ms: kept.parts.iter().find(|part| part.own_retention).map(|part| part.retention_ms),
+        retention_ms: retention_of(cluster, name, described).await?,
     })
 }

@@ -4,21 +4,20 @@
 //! 2. The type changes in all broker groups.
 //! 3. A FIFO topic gets its queues by generations, in all broker groups.
 //! 4. The named broker groups store the configuration.
-//!
-//! Repeating an interrupted change completes it.
 
 use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{
-    Effect, LITE_EXPIRATION, MESSAGE_TYPE, PERM, READ_QUEUES, RETENTION_BYTES, RETENTION_BYTES_ACTIVE,
-    RETENTION_MS, RETENTION_WEEK, Setting, TopicConfig, Values, WRITE_QUEUES, message_type,
+    Effect, LITE_EXPIRATION, MESSAGE_TYPE, PERM, READ_QUEUES, Setting, TopicConfig, Values, WRITE_QUEUES,
+    message_type, validate,
 };
 use ledgermq_common::{GroupName, TopicName, features};
+use ledgermq_edge::metadata::directory::Draft;
 use ledgermq_edge::request::TopicDescription;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
-use crate::lookup::{self, Described};
-use crate::names::topic_name;
+use crate::lookup;
+use crate::names::{new_topic_name, topic_name};
 use crate::{Change, Cluster, Error, Result, topics};
 
 /// The wanted state of a topic in one broker group.
@@ -35,7 +34,13 @@ pub struct TopicUpdate {
 impl Change {
     /// Creates or changes a topic in one broker group.
     pub async fn set_topic_in(&self, group: &GroupName, update: &TopicUpdate) -> Result<()> {
-        set(self, group, update).await
+        loop {
+            let mut draft = self.draft(&update.name).await?;
+            plan_update(self, &mut draft, group, update).await?;
+            if draft.run().await? {
+                return Ok(());
+            }
+        }
     }
 }
 
@@ -45,13 +50,7 @@ pub async fn configure(
 ) -> Result<wire::TopicConfigResponse> {
     let wire::ConfigureTopicRequest { name: topic, groups: named, settings } = request;
     let name = topic_name(&topic)?;
-    let described = lookup::describe(cluster, &name).await?;
-    let groups = if named.is_empty() {
-        described.keys().cloned().collect()
-    } else {
-        topics::groups_to_use(cluster, &named)?
-    };
-    apply(cluster, &name, &described, &groups, settings).await?;
+    apply(cluster, &name, &named, settings).await?;
     show(cluster, wire::ShowTopicConfigRequest { name: name.to_string() }).await
 }
 
@@ -85,84 +84,110 @@ pub async fn show(
     }
 }
 
-/// Makes `changes` in `groups`.
-pub async fn apply(
+/// Makes `changes` in the named broker groups, or in all of the topic.
+pub async fn apply(cluster: &Cluster, name: &TopicName, named: &[String], changes: Values) -> Result<()> {
+    loop {
+        let mut draft = cluster.draft(name).await?;
+        let groups =
+            if named.is_empty() { Vec::new() } else { topics::groups_to_use(cluster, &draft, named)? };
+        plan(cluster, &mut draft, name, &groups, changes.clone()).await?;
+        if draft.run().await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Plans `changes` for a topic that exists. No `groups` means all of its groups.
+pub(super) async fn plan(
     cluster: &Cluster,
+    draft: &mut Draft<'_>,
     name: &TopicName,
-    described: &Described,
     groups: &[GroupName],
     changes: Values,
 ) -> Result<()> {
-    let first = described.values().next().ok_or_else(|| topics::no_such_topic(name))?;
-    if let Some(group) = groups.iter().find(|group| !described.contains_key(*group)) {
+    let present_type =
+        draft.described.values().next().ok_or_else(|| topics::no_such_topic(name))?.message_type;
+    plan_changes(cluster, draft, name, groups, changes, present_type).await
+}
+
+/// The parts that the draft is about to create have `present_type`.
+async fn plan_changes(
+    cluster: &Cluster,
+    draft: &mut Draft<'_>,
+    name: &TopicName,
+    groups: &[GroupName],
+    changes: Values,
+    present_type: MessageType,
+) -> Result<()> {
+    if let Some(group) = groups.iter().find(|group| !draft.queues().contains_key(*group)) {
         return Err(Error::not_found(format!(
             "broker group {group} does not have topic {name}; add it with `ledgermq admin topic spread`"
         )));
     }
-    topics::reject_partly_deleted(name, described)?;
-    if let Some(group) = cluster.group_below(features::TOPIC_CONFIG).await? {
+    topics::reject_partly_deleted(name, &draft.described)?;
+    if !draft.is_recorded()
+        && let Some(group) = cluster.group_below(features::TOPIC_CONFIG).await?
+    {
         return Err(level_too_low(&group));
     }
-    let wanted_type = changes.get(MESSAGE_TYPE.key).map_or(first.message_type, |name| message_type(name));
+    for (key, value) in &changes {
+        validate(key, value).map_err(Error::invalid_argument)?;
+    }
+    let wanted_type = changes.get(MESSAGE_TYPE.key).map_or(present_type, |name| message_type(name));
     let is_fifo = wanted_type == MessageType::Fifo;
     let only = |setting: Setting| changes.get(setting.key).map(|value| setting.to(value));
-    let part_of = |group: &GroupName, topic: &TopicDescription| -> Values {
-        if groups.contains(group) {
-            return changes.clone();
+    let mut parts = Vec::new();
+    for group in Vec::from_iter(draft.queues().keys().cloned()) {
+        let existing = draft.described.get(&group).map(|topic| topic.message_type);
+        let of_type = only(MESSAGE_TYPE).filter(|_| existing.unwrap_or(present_type) != wanted_type);
+        let part: Values = match groups.is_empty() || groups.contains(&group) {
+            true => changes.clone(),
+            false => of_type.clone().into_iter().chain(only(WRITE_QUEUES).filter(|_| is_fifo)).collect(),
+        };
+        if existing.is_some() {
+            cluster.operate::<()>(&group, step(name, part.clone(), true)).await?;
         }
-        let of_type = only(MESSAGE_TYPE).filter(|_| topic.message_type != wanted_type);
-        of_type.into_iter().chain(only(WRITE_QUEUES).filter(|_| is_fifo)).collect()
-    };
-    for (group, topic) in described {
-        change_in(cluster, group, name, part_of(group, topic), true).await?;
+        if is_fifo && of_type.is_some() {
+            draft.operate(&group, step(name, Values::from_iter(of_type), false));
+        }
+        parts.push((group, part));
     }
     if is_fifo {
-        for (group, _) in described.iter().filter(|(_, topic)| topic.message_type != MessageType::Fifo) {
-            change_in(cluster, group, name, Values::from_iter(only(MESSAGE_TYPE)), false).await?;
-        }
-        resize_fifo(cluster, name, described, &changes).await?;
+        resize_fifo(draft, &changes)?;
     }
-    for (group, topic) in described {
-        change_in(cluster, group, name, part_of(group, topic), false).await?;
+    for (group, part) in parts {
+        draft.operate(&group, step(name, part, false));
     }
     Ok(())
 }
 
-async fn change_in(
-    cluster: &Cluster,
-    group: &GroupName,
-    topic: &TopicName,
-    settings: Values,
-    dry_run: bool,
-) -> Result<()> {
-    let change = wire::ChangeTopicConfig { topic: topic.to_string(), settings, dry_run };
-    cluster.operate(group, Operation::ChangeTopicConfig(change)).await
+pub(super) fn step(topic: &TopicName, settings: Values, dry_run: bool) -> Operation {
+    Operation::ChangeTopicConfig(wire::ChangeTopicConfig { topic: topic.to_string(), settings, dry_run })
 }
 
 /// Adds the queues that the read count needs, then places message groups on as many as the write count says.
-async fn resize_fifo(
-    cluster: &Cluster,
-    name: &TopicName,
-    described: &Described,
-    changes: &Values,
-) -> Result<()> {
-    let stored = described.values().map(|topic| topic.queues).min().unwrap_or(1);
-    let present = described.values().map(TopicDescription::write_queues).max().unwrap_or(stored);
+fn resize_fifo(draft: &mut Draft<'_>, changes: &Values) -> Result<()> {
+    let stored = draft.queues().values().copied().min().unwrap_or(1);
+    let present = draft.described.values().map(TopicDescription::write_queues).max().unwrap_or(stored);
     let wanted = TopicConfig::from(changes.clone());
     let count = |of: Setting| changes.contains_key(of.key).then(|| wanted.number(&of).unwrap_or(stored));
     let (read, write) = (count(READ_QUEUES), count(WRITE_QUEUES));
     let needed = read.filter(|read| *read > stored.max(write.unwrap_or(0)));
     let placed = write.or(needed.map(|_| present)).filter(|write| *write > 0);
-    for queues in needed.into_iter().chain(placed) {
-        let described = lookup::describe(cluster, name).await?;
-        topics::grow(cluster, name, &described, queues, Operation::ResizeTopic).await?;
-    }
-    Ok(())
+    Ok(needed.into_iter().chain(placed).try_for_each(|queues| draft.resize(queues, true))?)
 }
 
-async fn set(cluster: &Cluster, group: &GroupName, update: &TopicUpdate) -> Result<()> {
+async fn plan_update(
+    cluster: &Cluster,
+    draft: &mut Draft<'_>,
+    group: &GroupName,
+    update: &TopicUpdate,
+) -> Result<()> {
     let TopicUpdate { name, read_queues: read, write_queues: write, settings } = update;
-    let mut described = lookup::describe(cluster, name).await?;
+    let described = draft.described.clone();
+    if !described.contains_key(group) {
+        new_topic_name(name.as_str())?;
+    }
     let present_type = described.values().next().map(|topic| topic.message_type);
     let wanted_type = settings
         .get(MESSAGE_TYPE.key)
@@ -176,7 +201,9 @@ async fn set(cluster: &Cluster, group: &GroupName, update: &TopicUpdate) -> Resu
         groups: vec![group.to_string()],
     };
     let is_plain = read == write && *read > 0;
-    if let Some(older) = cluster.group_below(features::TOPIC_CONFIG).await? {
+    if !draft.is_recorded()
+        && let Some(older) = cluster.group_below(features::TOPIC_CONFIG).await?
+    {
         // Earlier releases can create a topic, give it more queues and set the expiration of lite topics. They drop
         // the settings that are only stored.
         let wanted = TopicConfig::from(settings.clone());
@@ -191,14 +218,14 @@ async fn set(cluster: &Cluster, group: &GroupName, update: &TopicUpdate) -> Resu
             return Err(level_too_low(&older));
         }
         if !described.is_empty() {
-            topics::update(cluster, wire::UpdateTopicRequest { name: name.to_string(), queues: *read })
-                .await?;
+            topics::plan_growth(cluster, draft, name, *read).await?;
+            draft.described.values_mut().for_each(|topic| topic.queues = *read);
         }
-        topics::create_any(cluster, create(*read, wanted_type)).await?;
+        topics::plan_creation(cluster, draft, name, &create(*read, wanted_type)).await?;
         if wanted_type == MessageType::Lite && settings.contains_key(LITE_EXPIRATION.key) {
             let expire_after_minutes = wanted.number(&LITE_EXPIRATION).unwrap_or(0);
             let set = wire::SetLiteTopicRequest { topic: name.to_string(), expire_after_minutes };
-            cluster.operate::<()>(group, Operation::SetLiteTopic(set)).await?;
+            draft.operate(group, Operation::SetLiteTopic(set));
         }
         return Ok(());
     }
@@ -220,30 +247,20 @@ async fn set(cluster: &Cluster, group: &GroupName, update: &TopicUpdate) -> Resu
             // The default; the configuration below sets the counts.
             Some(_) => 0,
         };
-        topics::create_any(cluster, create(queues, present_type.unwrap_or(wanted_type))).await?;
-        described = lookup::describe(cluster, name).await?;
+        topics::plan_creation(cluster, draft, name, &create(queues, present_type.unwrap_or(wanted_type)))
+            .await?;
     }
     let mut changes = settings.clone();
     changes.extend([READ_QUEUES.to(read), WRITE_QUEUES.to(write)]);
-    apply(cluster, name, &described, std::slice::from_ref(group), changes).await
-}
-
-/// Gives a broker group that has just joined a topic the settings that `model` has.
-pub async fn copy(cluster: &Cluster, model: &TopicDescription, group: &GroupName) -> Result<()> {
-    // Joining has copied the retention, which needs no feature level.
-    let config = model.config.with([RETENTION_MS.to("")]);
-    if config.is_empty() {
-        return Ok(());
-    }
-    let config = config.with([READ_QUEUES.to(model.read_queues()), WRITE_QUEUES.to(model.write_queues())]);
-    let mut settings = config.values();
-    if !cluster.edge().router().all_know(cluster.context(), group, features::PARTITION_RETENTION).await? {
-        settings.retain(|key, _| ![RETENTION_BYTES_ACTIVE.key, RETENTION_WEEK.key].contains(&key.as_str()));
-    } else if config.get(&RETENTION_BYTES).is_some() {
-        // A copy does not count as setting the limit again.
-        settings.entry(RETENTION_BYTES_ACTIVE.key.to_owned()).or_default();
-    }
-    change_in(cluster, group, &model.name, settings, false).await
+    plan_changes(
+        cluster,
+        draft,
+        name,
+        std::slice::from_ref(group),
+        changes,
+        present_type.unwrap_or(wanted_type),
+    )
+    .await
 }
 
 fn level_too_low(group: &GroupName) -> Error {

@@ -1,9 +1,11 @@
 //! What this node knows of topics, users and quotas, and what it tells nameservers.
 //!
-//! [`topics`] finds the broker groups of a topic, [`send_targets`] chooses among them, and [`catalog`] numbers their queues
-//! as partitions. All of it is a cache of the leaders' state.
+//! [`directory`] changes topics and lists them. [`topics`] finds the broker groups of a topic, [`send_targets`] chooses
+//! among them, and [`catalog`] has their partition numbers; these three only cache the leaders' state.
 
 pub mod catalog;
+mod creation;
+pub mod directory;
 mod quotas;
 pub mod registry_client;
 pub mod route_updates;
@@ -28,10 +30,11 @@ pub struct Metadata {
     router: Router,
     topics: Arc<Mutex<BTreeMap<(TopicName, GroupName), CachedTopic>>>,
     catalog: Arc<CatalogCache>,
+    drafts: Arc<directory::Drafts>,
 }
 
 impl Metadata {
     pub(crate) fn new(router: Router) -> Self {
-        Self { router, topics: Arc::default(), catalog: Arc::default() }
+        Self { router, topics: Arc::default(), catalog: Arc::default(), drafts: Arc::default() }
     }
 }

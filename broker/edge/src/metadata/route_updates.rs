@@ -16,7 +16,7 @@ use std::fmt::Debug;
 use ledgermq_proto::registry::{ListPosition, TopicList, TopicRoute, TopicUpdate};
 
 use crate::request::TopicDescription;
-use crate::request::wire::{placement, topic_config};
+use crate::request::wire::{placement, stamp, topic_config};
 
 /// The topics of a page, and the changes of an update.
 pub(crate) const TOPICS_MAX: usize = 2_048;
@@ -104,5 +104,6 @@ fn route(topic: &TopicDescription) -> TopicRoute {
         config: topic_config::write(&topic.config),
         revoked_perm: topic.revoked_perm.into(),
         reopened_ms: topic.reopened.get(),
+        stamp: topic.stamp.as_deref().map(stamp::write),
     }
 }

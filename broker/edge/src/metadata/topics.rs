@@ -1,36 +1,41 @@
 //! Which groups carry a topic.
 //!
-//! What the state here says about a group comes first. A group about which it says nothing is asked
-//! through its leader, and the answer is remembered: while it has no leader, the old answer is still
-//! the best one, so routes do not change in an election.
+//! A replica on this node answers for its group. Any other group is asked through its leader, and the answer is
+//! cached; while the group has no leader the old answer stays, so routes do not change in an election.
 //!
-//! | Situation | Answer |
+//! | Known on this node | The groups to ask are |
 //! |---|---|
-//! | known in some group here | those groups, and those that said so when asked |
-//! | known nowhere here | every group's leader is asked |
-//! | asked everywhere, found nowhere | TOPIC_NOT_FOUND; a send creates it where that is allowed |
-//! | the same, for a route, where a send would create it | the route it will have (`Metadata::locate_or_expect`) |
-//! | not found, and a group could not be asked | held, then a "not now" code: never TOPIC_NOT_FOUND |
+//! | a part with a stamp | those of the stamp, which the leader of any of them confirms |
+//! | no part | those that the directory lists; if it does not respond, those in the stamp of the first part found |
+//! | a part without a stamp | all |
+//!
+//! If none has the topic, the result is TOPIC_NOT_FOUND, and a send creates it where that is allowed. If one of them
+//! cannot be asked, the request is held, and then fails with a retryable code.
 //!
 //! Routes may be made of a part of the groups. Where a message is *stored* may not: a replica that has
 //! just started has not applied its last entries and knows nothing of a topic that its group carries,
 //! and a send that passes that group over stores a repeat of what the group holds a second time. So
 //! "not there" is believed of a leader only (`Metadata::carrier`, `Metadata::locate_every`).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use ledgermq_common::message::MessageType;
+use ledgermq_common::topic_stamp::is_group_local;
 use ledgermq_common::{GroupName, QueueId, TopicName};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Metadata;
+use super::directory::{POLL, topic_subject};
 use crate::metadata::send_targets::{Carriers, Choice};
-use crate::request::topology::TopicKnowledge;
+use crate::request::topology::{ClusterView, TopicKnowledge};
 use crate::request::{
-    CallContext, Code, DescribeTopic, GroupRequest, GroupResponse, Refused, TopicDescription, answer_by,
-    topic_not_found,
+    CallContext, Code, Condition, DescribeTopic, GroupRequest, GroupResponse, Refused, TopicDescription,
+    answer_by, topic_not_found,
 };
 
 /// Answers remembered about groups that are not hosted here.
@@ -40,6 +45,8 @@ const FRESH_FOR: Duration = Duration::from_secs(30);
 /// "Not there" is believed for a shorter time: somebody may be creating it.
 const ABSENCE_FRESH_FOR: Duration = Duration::from_secs(2);
 const BRIEF_LOOKUP: Duration = Duration::from_secs(1);
+/// How long a lookup waits for a leader that it can do without.
+const OPTIONAL_LOOKUP: Duration = Duration::from_millis(400);
 
 pub(crate) struct CachedTopic {
     description: Option<TopicDescription>,
@@ -51,6 +58,33 @@ pub(crate) struct CachedTopic {
 pub struct HostedTopic {
     pub group: GroupName,
     pub description: TopicDescription,
+}
+
+impl HostedTopic {
+    /// Whether the stamp of this part names the group.
+    fn lists(&self, cluster: &ClusterView, group: &GroupName) -> bool {
+        let stamp = self.description.stamp.as_ref().zip(cluster.groups.get(group));
+        stamp.is_some_and(|(stamp, group)| stamp.groups.contains(&group.id.get()))
+    }
+}
+
+/// The context of a send to `group` whose queues were chosen by these parts. The leader responds with `Moved` if one
+/// of the topics has changed since.
+pub(crate) fn placed_by<'a>(
+    context: &CallContext,
+    group: &GroupName,
+    parts: impl IntoIterator<Item = &'a HostedTopic>,
+) -> CallContext {
+    let there = parts.into_iter().filter(|part| part.group == *group).map(|part| &part.description);
+    context
+        .on_condition(Condition::Epochs(there.map(|topic| (topic.name.to_string(), topic.epoch())).collect()))
+}
+
+/// Whether the parts have one stamp, and are all that it names.
+fn is_consistent(parts: &[HostedTopic]) -> bool {
+    let first = parts.first().and_then(|part| part.description.stamp.as_ref());
+    first.is_none_or(|stamp| stamp.groups.len() == parts.len())
+        && parts.iter().all(|part| part.description.stamp.as_ref() == first)
 }
 
 impl Metadata {
@@ -76,10 +110,13 @@ impl Metadata {
                 },
             }
         }
-        if !found.is_empty() && unknown.is_empty() {
-            return Ok(found);
+        let is_listed = |group: &GroupName| found.iter().any(|part| part.lists(&cluster, group));
+        let mut to_ask = unknown;
+        to_ask.extend(absent.into_iter().filter(|group| found.is_empty() || is_listed(group)));
+        if !to_ask.iter().all(is_listed) {
+            let excluded = Box::pin(self.exclude_groups(context, &cluster, topic)).await;
+            to_ask.retain(|group| !excluded.contains(group));
         }
-        let to_ask = if found.is_empty() { [unknown, absent].concat() } else { unknown };
         let asked = to_ask.iter().map(|group| self.ask(context, group, topic));
         let mut failed = None;
         for (group, answer) in to_ask.iter().zip(join_all(asked).await) {
@@ -128,6 +165,7 @@ impl Metadata {
                 config: Default::default(),
                 revoked_perm: 0,
                 reopened: Default::default(),
+                stamp: None,
             },
         });
         Ok(expected.collect())
@@ -135,23 +173,65 @@ impl Metadata {
 
     /// The groups that carry `topic`, by name; never empty, and never a part of them: what a replica here
     /// does not know of is asked for at the leader, and a group that cannot be asked fails the whole.
-    pub(crate) async fn locate_every(
+    pub async fn locate_every(
         &self,
         context: &CallContext,
         topic: &TopicName,
     ) -> Result<Vec<HostedTopic>, Refused> {
         let cluster = self.router.caller().cluster(answer_by(context)).await?;
-        let described = cluster.groups.keys().map(|group| self.described_by(context, group, topic));
         let mut found = Vec::new();
-        for (group, description) in cluster.groups.keys().zip(join_all(described).await) {
-            if let Some(description) = description? {
+        for group in cluster.groups.keys() {
+            if let Some(description) = self.described_by(context, group, topic).await? {
                 found.push(HostedTopic { group: group.clone(), description });
             }
         }
         if found.is_empty() {
             return Err(topic_not_found(topic.as_str()));
         }
-        Ok(found)
+        if is_consistent(&found) { Ok(found) } else { Box::pin(self.ask_every(context, topic, &found)).await }
+    }
+
+    /// What the leaders say now of a topic that had the `known` parts. It waits while a part that a stamp names is
+    /// being created, unless a generation says where sends go.
+    pub(crate) async fn ask_every(
+        &self,
+        context: &CallContext,
+        topic: &TopicName,
+        known: &[HostedTopic],
+    ) -> Result<Vec<HostedTopic>, Refused> {
+        let (mut parts, mut is_asked) = (known.to_vec(), false);
+        loop {
+            let cluster = self.router.cluster(context).await?;
+            let names = |part: &HostedTopic, group: &GroupName| {
+                let is_placed =
+                    part.description.placement.as_ref().is_some_and(|of| of.layout.queues_of(group) > 0);
+                part.group == *group || is_placed || part.lists(&cluster, group)
+            };
+            let groups = Vec::from_iter(
+                cluster.groups.keys().filter(|group| parts.iter().any(|part| names(part, group))),
+            );
+            if is_asked {
+                if groups.len() == parts.len()
+                    || parts.iter().any(|part| part.description.placement.is_some())
+                {
+                    break;
+                }
+                if Instant::now() + POLL >= answer_by(context) {
+                    return Err(Refused::new(
+                        Code::HaNotAvailable,
+                        format!("topic {topic} is being changed; retry"),
+                    ));
+                }
+                sleep(POLL).await;
+            }
+            let answers =
+                join_all(Vec::from_iter(groups.iter().map(|group| self.ask(context, group, topic)))).await;
+            (parts, is_asked) = (Vec::new(), true);
+            for (group, answer) in groups.into_iter().zip(answers) {
+                parts.extend(answer?.map(|description| HostedTopic { group: group.clone(), description }));
+            }
+        }
+        if parts.is_empty() { Err(topic_not_found(topic.as_str())) } else { Ok(parts) }
     }
 
     /// The group that takes a message with this id: of those that carry the topic, the first in an order
@@ -215,10 +295,97 @@ impl Metadata {
                 match self.remembered(context, group, topic) {
                     Some(known) => Ok(known),
                     // Boxed, as all that is rare on the way of a send: it would make every send's task larger.
-                    None => Box::pin(self.ask(context, group, topic)).await,
+                    None => Box::pin(self.look_up(context, group, topic)).await,
                 }
             }
         }
+    }
+
+    async fn look_up(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+        topic: &TopicName,
+    ) -> Result<Option<TopicDescription>, Refused> {
+        let cluster = self.router.cluster(context).await?;
+        let is_listed = self.newest_part(&cluster, topic).is_some_and(|part| part.lists(&cluster, group));
+        if !is_listed && self.exclude_groups(context, &cluster, topic).await.contains(group) {
+            return Ok(None);
+        }
+        self.ask(context, group, topic).await
+    }
+
+    /// Returns the groups that need not be asked, because they lack the topic, and caches that.
+    async fn exclude_groups(
+        &self,
+        context: &CallContext,
+        cluster: &ClusterView,
+        topic: &TopicName,
+    ) -> Vec<GroupName> {
+        let Some(ids) = self.group_ids(context, cluster, topic).await else { return Vec::new() };
+        let others = cluster.groups.values().filter(|group| !ids.contains(&group.id.get()));
+        let others = Vec::from_iter(others.map(|group| group.name.clone()));
+        others.iter().for_each(|group| self.remember(group, topic, None));
+        others
+    }
+
+    /// The groups that may have the topic; `None` means any.
+    async fn group_ids(
+        &self,
+        context: &CallContext,
+        cluster: &ClusterView,
+        topic: &TopicName,
+    ) -> Option<BTreeSet<u32>> {
+        if cluster.groups.len() == 1 || is_group_local(topic.as_str()) {
+            return None;
+        }
+        let of_stamp = |part: &TopicDescription| Some(part.stamp.as_ref()?.groups.iter().copied().collect());
+        if let Some(known) = self.newest_part(cluster, topic) {
+            let ids = of_stamp(&known.description)?;
+            let listed = cluster.groups.keys().filter(|group| known.lists(cluster, group)).collect();
+            match timeout(OPTIONAL_LOOKUP, self.first_part(context, listed, topic)).await {
+                Ok(Some(part)) => return of_stamp(&part),
+                // Without one of these leaders, the topic cannot get another group.
+                Err(_) => return Some(ids),
+                Ok(None) => {}
+            }
+        }
+        if let Ok(Ok(listing)) =
+            timeout(OPTIONAL_LOOKUP, self.listing(context, vec![topic_subject(topic)])).await
+            && let Some(ids) = listing.ids_of(topic.as_str())
+        {
+            return Some(ids);
+        }
+        of_stamp(&self.first_part(context, cluster.groups.keys().collect(), topic).await?)
+    }
+
+    /// The part of the first of these leaders that responds with one.
+    async fn first_part(
+        &self,
+        context: &CallContext,
+        groups: Vec<&GroupName>,
+        topic: &TopicName,
+    ) -> Option<TopicDescription> {
+        let mut asked =
+            FuturesUnordered::from_iter(groups.into_iter().map(|group| self.ask(context, group, topic)));
+        while let Some(answer) = asked.next().await {
+            if let Ok(Some(part)) = answer {
+                return Some(part);
+            }
+        }
+        None
+    }
+
+    /// Of the replicas and the cache, however old.
+    fn newest_part(&self, cluster: &ClusterView, topic: &TopicName) -> Option<HostedTopic> {
+        let parts = cluster.groups.keys().filter_map(|group| {
+            let description = match self.router.topology().topic(group, topic) {
+                TopicKnowledge::Known(description) => description,
+                _ => self.topics.lock().get(&(topic.clone(), group.clone()))?.description.clone()?,
+            };
+            Some(HostedTopic { group: group.clone(), description })
+        });
+        parts.max_by_key(|part| part.description.epoch())
     }
 
     /// The topic as the broker group has it that a client has chosen. One that is nowhere is made everywhere,
@@ -233,6 +400,10 @@ impl Metadata {
         if let Some(description) = self.described_by(context, group, topic).await? {
             return Ok(description);
         }
+        // The directory lists a built-in topic a moment after its group has created it.
+        if let Some(description) = Box::pin(self.ask(context, group, topic)).await? {
+            return Ok(description);
+        }
         match Box::pin(self.locate_every(context, topic)).await {
             Ok(_) => return Err(topic_not_found(topic.as_str())),
             Err(refused) if refused.code == Code::TopicNotFound => {}
@@ -245,29 +416,11 @@ impl Metadata {
         here.map(|here| here.description).ok_or_else(|| topic_not_found(topic.as_str()))
     }
 
-    /// Makes a topic that is nowhere, where that is allowed; in the order of `groups`.
-    ///
-    /// In all of them before the first message is stored: with a part of the groups its repeat could go
-    /// to another one.
-    pub(crate) async fn create_everywhere(
-        &self,
-        context: &CallContext,
-        groups: &[GroupName],
-        topic: &TopicName,
-        queues: Option<u32>,
-    ) -> Result<Vec<HostedTopic>, Refused> {
-        if !self.router.topology().auto_create_topics() {
-            return Err(topic_not_found(topic.as_str()));
+    /// The topic has changed.
+    pub(super) fn forget_parts(&self, topic: &str) {
+        if let (Some(cluster), Ok(topic)) = (self.router.topology().cluster(), TopicName::parse(topic)) {
+            cluster.groups.keys().for_each(|group| self.forget_topic(group, &topic));
         }
-        let create = DescribeTopic { name: topic.clone(), create_if_missing: true, queues };
-        let asked = groups.iter().map(|group| self.describe_at_leader(context, group, create.clone()));
-        let mut made = Vec::new();
-        for (group, answer) in groups.iter().zip(join_all(asked).await) {
-            if let Some(description) = answer? {
-                made.push(HostedTopic { group: group.clone(), description });
-            }
-        }
-        Ok(made)
     }
 
     /// The leader of `group` says that it does not carry `topic`.
@@ -315,32 +468,33 @@ impl Metadata {
         group: &GroupName,
         topic: &TopicName,
     ) -> Result<Option<TopicDescription>, Refused> {
-        let describe = DescribeTopic { name: topic.clone(), create_if_missing: false, queues: None };
-        self.describe_at_leader(context, group, describe).await
+        let description = self.describe_at_leader(context, group, topic).await?;
+        self.remember(group, topic, description.clone());
+        Ok(description)
     }
 
-    async fn describe_at_leader(
+    pub(super) async fn describe_at_leader(
         &self,
         context: &CallContext,
         group: &GroupName,
-        describe: DescribeTopic,
+        topic: &TopicName,
     ) -> Result<Option<TopicDescription>, Refused> {
-        let topic = describe.name.clone();
-        let request = GroupRequest::DescribeTopic(describe);
-        let description = match self.router.call(group, context, &request).await? {
-            GroupResponse::Topics(mut topics) => topics.pop(),
-            GroupResponse::Refused(refused) if refused.code == Code::TopicNotFound => None,
-            other => return Err(other.into_error(group)),
-        };
+        let describe = DescribeTopic { name: topic.clone(), create_if_missing: false, queues: None };
+        match self.router.call(group, context, &GroupRequest::DescribeTopic(describe)).await? {
+            GroupResponse::Topics(mut topics) => Ok(topics.pop()),
+            GroupResponse::Refused(refused) if refused.code == Code::TopicNotFound => Ok(None),
+            other => Err(other.into_error(group)),
+        }
+    }
+
+    fn remember(&self, group: &GroupName, topic: &TopicName, description: Option<TopicDescription>) {
         let mut topics = self.topics.lock();
         if topics.len() >= TOPICS_REMEMBERED_MAX {
             // Names that do not exist must not push out the others for long; starting over costs one
             // question per topic in use.
             topics.clear();
         }
-        let cached = CachedTopic { description: description.clone(), asked_at: Instant::now() };
-        topics.insert((topic, group.clone()), cached);
-        Ok(description)
+        topics.insert((topic.clone(), group.clone()), CachedTopic { description, asked_at: Instant::now() });
     }
 }
 

@@ -32,7 +32,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
 use crate::metadata::send_targets::{Carriers, Choice, REPEATS_ONLY};
-use crate::metadata::topics::{HostedTopic, order_for};
+use crate::metadata::topics::{HostedTopic, order_for, placed_by};
 use crate::policy::admission::Admitted;
 use crate::produce::order::{self, MOVED_PAUSE, Place};
 use crate::request::validate::{self, Invalid};
@@ -122,6 +122,7 @@ impl Producer {
             }
             attempts.push(batch.attempt(&chosen, &placed));
             for attempt in attempts {
+                let context = &placed_by(context, &attempt.group, ordered.values().flatten());
                 if let Some(stored) = self.ask_batch(context, admitted, &mut batch, &attempt).await? {
                     admitted.stored();
                     return Ok(StoredBatch { group: attempt.group, messages: batch.messages, stored });
@@ -136,7 +137,7 @@ impl Producer {
             batch.topics.iter().for_each(|topic| self.metadata.forget_topic(&chosen, topic));
             has_keys_placed = false;
             for (topic, hosted) in &mut ordered {
-                *hosted = self.ask_every(context, topic, hosted).await?;
+                *hosted = self.metadata.ask_every(context, topic, hosted).await?;
             }
         }
     }
@@ -422,6 +423,7 @@ mod tests {
                 config: Default::default(),
                 revoked_perm: 0,
                 reopened: Default::default(),
+                stamp: None,
             },
         });
         (topic, hosted.to_vec())

@@ -10,24 +10,22 @@
 //!
 //! | Situation | What is done |
 //! |---|---|
-//! | the leader serves another generation, or none between two | the leaders are asked for their generation, and the send is placed again; it is held for as long as none is served |
+//! | the leader serves another generation or none, or the topic has another epoch | the leaders are asked for their generation, and the send is placed again; it is held for as long as none is served |
 //! | a former generation places the message group in another broker group, and that one may still know its messages by their ids | that one is asked first: it answers a repeat with the first place, and stores nothing |
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use ledgermq_common::message::Message;
 use ledgermq_common::{GroupName, QueueId, QueueLayout, TopicName};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
-use crate::metadata::topics::{HostedTopic, place_lite};
+use crate::metadata::topics::{HostedTopic, place_lite, placed_by};
 use crate::policy::admission::Admitted;
 use crate::request::validate::Invalid;
-use crate::request::{CallContext, Code, Refused, Stored, answer_by, topic_not_found};
+use crate::request::{CallContext, Code, Refused, Stored, answer_by};
 
 /// Between two attempts while no generation is served: a growth is a few commits.
 pub(crate) const MOVED_PAUSE: Duration = Duration::from_millis(10);
@@ -49,11 +47,18 @@ impl Producer {
         topic: &TopicName,
         messages: &mut Arc<Vec<Message>>,
     ) -> Result<Vec<Stored>, Refused> {
-        let lite_topic = one_lite_topic(messages)?;
-        let hosted = self.metadata.locate_every(context, topic).await?;
-        let (chosen, queue) = place_lite(&hosted, lite_topic);
-        Arc::make_mut(messages).iter_mut().for_each(|message| message.queue = Some(queue));
-        self.send_unplaced(context, admitted, &chosen.group, topic, messages).await
+        let mut hosted = self.metadata.locate_every(context, topic).await?;
+        loop {
+            let (chosen, queue) = place_lite(&hosted, one_lite_topic(messages)?);
+            Arc::make_mut(messages).iter_mut().for_each(|message| message.queue = Some(queue));
+            let placed = placed_by(context, &chosen.group, &hosted);
+            if let Some(stored) =
+                self.send_to(&placed, &[admitted], &chosen.group, topic, messages, 0).await?
+            {
+                return Ok(stored);
+            }
+            hosted = self.metadata.ask_every(context, topic, &hosted).await?;
+        }
     }
 
     /// Messages of one message group, which is one queue of one broker group.
@@ -67,9 +72,21 @@ impl Producer {
         let hash = xxh3_64(one_message_group(messages)?.as_bytes());
         let mut hosted = self.metadata.locate_every(context, topic).await?;
         loop {
-            for Place { group, queue, generation } in places(&hosted, hash)? {
+            let mut places = places(&hosted, hash)?.into_iter();
+            while let Some(Place { group, queue, generation }) = places.next() {
                 Arc::make_mut(messages).iter_mut().for_each(|message| message.queue = Some(queue));
-                let stored = self.send_to(context, &[admitted], &group, topic, messages, generation).await?;
+                // A former place must look for the first attempt, whatever its epoch.
+                let placed = places.as_slice().is_empty().then(|| placed_by(context, &group, &hosted));
+                let stored = self
+                    .send_to(
+                        placed.as_ref().unwrap_or(context),
+                        &[admitted],
+                        &group,
+                        topic,
+                        messages,
+                        generation,
+                    )
+                    .await?;
                 if let Some(stored) = stored {
                     return Ok(stored);
                 }
@@ -79,28 +96,8 @@ impl Producer {
                 return Err(Refused::new(Code::HaNotAvailable, why));
             }
             sleep(MOVED_PAUSE).await;
-            hosted = self.ask_every(context, topic, &hosted).await?;
+            hosted = self.metadata.ask_every(context, topic, &hosted).await?;
         }
-    }
-
-    /// What the leaders of the topic's broker groups say of it now.
-    pub(crate) async fn ask_every(
-        &self,
-        context: &CallContext,
-        topic: &TopicName,
-        known: &[HostedTopic],
-    ) -> Result<Vec<HostedTopic>, Refused> {
-        let mut groups: BTreeSet<GroupName> = known.iter().map(|hosted| hosted.group.clone()).collect();
-        let layouts = known.iter().filter_map(|hosted| hosted.description.placement.as_ref());
-        groups.extend(layouts.flat_map(|of| of.layout.groups()).map(|(group, _)| group.clone()));
-        let asked = groups.iter().map(|group| self.metadata.ask(context, group, topic));
-        let mut hosted = Vec::new();
-        for (group, answer) in groups.iter().zip(join_all(asked).await) {
-            if let Some(description) = answer? {
-                hosted.push(HostedTopic { group: group.clone(), description });
-            }
-        }
-        if hosted.is_empty() { Err(topic_not_found(topic.as_str())) } else { Ok(hosted) }
     }
 }
 
@@ -199,6 +196,7 @@ mod tests {
                 config: Default::default(),
                 revoked_perm: 0,
                 reopened: Default::default(),
+                stamp: None,
             },
         };
         queues.iter().enumerate().map(group).collect()

@@ -1,10 +1,12 @@
 //! Who calls and how long they wait.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::limits::DEADLINE_MARGIN_MS;
+use ledgermq_proto::admin::OperationFence;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +34,20 @@ pub struct CallContext {
     pub internal: bool,
     /// `None`: nobody, or nobody was asked.
     pub asker: Option<Asker>,
+    /// Only nodes set it.
+    pub condition: Option<Arc<Condition>>,
 }
+
+/// What must still hold when the leader executes a request (ADR 0083).
+#[derive(Debug, Clone, PartialEq)]
+pub enum Condition {
+    /// No later step of a directory operation has been applied.
+    Step(OperationFence),
+    /// These topics still have the [epoch](super::TopicDescription::epoch) by which the send was placed.
+    Epochs(BTreeMap<String, u64>),
+}
+
+impl Eq for Condition {}
 
 /// Whose request it is, as the node that took it found out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,12 +131,25 @@ impl CallContext {
             connection: None,
             internal: true,
             asker: None,
+            condition: None,
         }
     }
 
     /// For what a node does itself to carry out a request that was let in.
     pub fn by_this_node(&self) -> Self {
         Self { internal: true, ..self.clone() }
+    }
+
+    pub fn on_condition(&self, condition: Condition) -> Self {
+        Self { condition: Some(Arc::new(condition)), ..self.clone() }
+    }
+
+    pub fn fence(&self) -> Option<&OperationFence> {
+        if let Condition::Step(fence) = self.condition.as_deref()? { Some(fence) } else { None }
+    }
+
+    pub fn epochs(&self) -> Option<&BTreeMap<String, u64>> {
+        if let Condition::Epochs(epochs) = self.condition.as_deref()? { Some(epochs) } else { None }
     }
 
     pub fn remaining(&self) -> Duration {

@@ -22,6 +22,7 @@ use async_trait::async_trait;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::LITE_SUBSCRIPTIONS_PER_CLIENT;
 use ledgermq_common::message::MessageType;
+use ledgermq_common::topic_stamp::TopicStamp;
 use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_common::{
     ConsumerGroupName, FeatureLevel, GroupName, LogIndex, NodeId, QueueId, QueueLayout, QueueOffset,
@@ -385,9 +386,16 @@ pub struct TopicDescription {
     pub revoked_perm: u8,
     /// When the topic last became writable again in this broker group; 0 if never.
     pub reopened: UnixMillis,
+    /// `None` until the directory lists the topic.
+    pub stamp: Option<Arc<TopicStamp>>,
 }
 
 impl TopicDescription {
+    /// Changes with every operation on the topic. Without a stamp, it changes when the part is created again.
+    pub fn epoch(&self) -> u64 {
+        self.stamp.as_ref().map_or(self.created.get(), |stamp| stamp.epoch)
+    }
+
     pub fn takes_halves(&self) -> bool {
         self.message_type == MessageType::Transaction || self.is_mixed
     }

@@ -23,6 +23,11 @@ pub trait Topology: Send + Sync + 'static {
         None
     }
 
+    /// Whether the directory says that the group was removed from the cluster.
+    fn is_removed(&self, _group: &GroupName) -> bool {
+        false
+    }
+
     /// What is known here about a topic in one group, without asking anybody.
     fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge;
 

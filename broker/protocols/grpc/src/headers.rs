@@ -63,6 +63,7 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
         namespace,
         deadline: Instant::now() + wait,
         deadline_given: timeout.is_some(),
+        condition: None,
         peer,
         connection: None,
         internal: false,

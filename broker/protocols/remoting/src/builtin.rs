@@ -78,6 +78,7 @@ pub fn describe(
         config: TopicConfig::default(),
         revoked_perm: 0,
         reopened: Default::default(),
+        stamp: None,
     });
     let is_configured = [PERM, READ_QUEUES, WRITE_QUEUES].iter().any(|of| topic.config.get(of).is_some());
     if !is_configured && perm != topic.config.perm() {

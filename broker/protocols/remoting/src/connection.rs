@@ -254,13 +254,11 @@ impl Connection {
             protocol: "remoting",
             language: ClientLanguage::Other,
             version: request.version.to_string(),
-            namespace: String::new(),
-            deadline: Instant::now() + wait,
-            deadline_given: true,
             peer: Some(self.0.peer),
             connection: Some(Presence(self.0.client_gone.clone())),
             internal: false,
             asker: self.1.clone(),
+            ..CallContext::internal(wait)
         }
     }
 

@@ -98,8 +98,10 @@ pub async fn keep_current(node: Arc<Node>) {
             }
         }
         let may_change = !map.known.rosters.is_empty()
+            || map.known.directory.is_some()
             || map.groups.iter().any(|group| group.standby || !group.members.contains(&node.id().get()));
         if told.replace(version) != Some(version)
+            || node.maps().is_unconfirmed()
             || node.hosted_groups().any(|hosted| is_left_out(&hosted, &map))
             || !node.closed_groups().is_empty()
             || (may_change && look.is_multiple_of(LOOKS_PER_EXCHANGE))
@@ -113,6 +115,8 @@ pub async fn keep_current(node: Arc<Node>) {
 
 /// Of a group that this node leads.
 pub fn take_from_state(node: &Node, hosted: &HostedGroup) {
+    node.maps().set_unconfirmed(false);
+    node.maps().learn_directory(crate::execution::group_list(hosted.state()));
     let Some(roster) = hosted.state().roster() else { return };
     let told = |RosterNode { id, peer, client, remoting }| wire::NodeAddresses { id, peer, client, remoting };
     let roster = wire::Roster {

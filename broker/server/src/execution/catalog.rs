@@ -64,7 +64,7 @@ fn topic_name(name: &str) -> Result<TopicName, Refused> {
     TopicName::parse(name).map_err(|error| Refused::new(Code::IllegalTopic, error.to_string()))
 }
 
-fn part(hosted: &HostedGroup, name: &str) -> Option<wire::TopicPart> {
+pub(super) fn part(hosted: &HostedGroup, name: &str) -> Option<wire::TopicPart> {
     let topic = hosted.state.topic(name)?;
     Some(wire::TopicPart {
         topic_id: topic.id.get(),
@@ -79,8 +79,7 @@ fn part(hosted: &HostedGroup, name: &str) -> Option<wire::TopicPart> {
 async fn change(hosted: &HostedGroup, wanted: &[Change]) -> Result<(), Ended> {
     topic_config::require_level(hosted, features::PARTITION_CATALOG, "addressing a topic by partition")?;
     let mut changes = Vec::new();
-    for Change { name, version, entry } in wanted {
-        let name = topic_name(name)?;
+    for change @ Change { name, version, entry } in wanted {
         if let Some(plan) = entry.as_ref().and_then(|entry| entry.plan.as_ref()) {
             topic_config::validate_settings(hosted, &plan.settings)?;
         }
@@ -89,12 +88,7 @@ async fn change(hosted: &HostedGroup, wanted: &[Change]) -> Result<(), Ended> {
         {
             continue;
         }
-        changes.push(CatalogChange {
-            version: LogIndex(*version),
-            removes: entry.as_ref().is_none_or(|entry| entry.number == 0),
-            stores: entry.is_some(),
-            entry: read_entry(&name, entry.clone().unwrap_or_default()),
-        });
+        changes.push(read_change(change)?);
     }
     if changes.is_empty() {
         return Ok(());
@@ -188,6 +182,15 @@ async fn delete_records(hosted: &HostedGroup, delete: &DeleteRecords) -> Result<
     Ok(wanted.into_iter().map(|of| QueueStart { offset: of.and_then(|(queue, _)| start(queue)) }).collect())
 }
 
+pub(super) fn read_change(Change { name, version, entry }: &Change) -> Result<CatalogChange, Refused> {
+    Ok(CatalogChange {
+        version: LogIndex(*version),
+        removes: entry.as_ref().is_none_or(|entry| entry.number == 0),
+        stores: entry.is_some(),
+        entry: read_entry(&topic_name(name)?, entry.clone().unwrap_or_default()),
+    })
+}
+
 fn read_entry(name: &TopicName, entry: wire::CatalogEntry) -> CatalogEntry {
     let part = |part: wire::catalog_entry::Part| TopicPart {
         group: part.group,
@@ -209,7 +212,7 @@ fn read_entry(name: &TopicName, entry: wire::CatalogEntry) -> CatalogEntry {
     }
 }
 
-fn write_entry(id: CatalogId, topic: &CatalogTopic) -> wire::CatalogEntry {
+pub(super) fn write_entry(id: CatalogId, topic: &CatalogTopic) -> wire::CatalogEntry {
     let CatalogEntry { name, salt, parts, partitions, plan } = topic.entry.clone();
     let part = |part: TopicPart| wire::catalog_entry::Part {
         group: part.group,

@@ -424,7 +424,7 @@ impl HostedGroup {
         self.check_undamaged()?;
         self.check_feature_level(&command)?;
         self.check_room_for_the_last()?;
-        self.group.propose(command).await.map_err(|error| self.ended(error))
+        self.group.propose(super::directory::steps::fenced(command)).await.map_err(|error| self.ended(error))
     }
 
     /// A damaged state may have missed entries, so nothing that was read from it may be proposed or returned. The
@@ -589,6 +589,7 @@ pub fn refused(refusal: Refusal, topic: &str) -> Refused {
         | Refusal::GenerationNotPrepared
         | Refusal::GenerationNotClosed
         | Refusal::GenerationEnded
+        | Refusal::StepSuperseded
         | Refusal::TooManyGenerations => Refused::new(Code::PreconditionFailed, refusal.to_string()),
         Refusal::TransactionUnknown | Refusal::TransactionOfOtherTopic => {
             Refused::new(Code::InvalidTransactionId, refusal.to_string())

@@ -17,6 +17,7 @@
 //! | [`growth`] | more queues for a topic; drives and drains the generations of topics with order |
 //! | [`roster`] | nodes that are added to the group and removed |
 //! | [`coordinator`] | Coordinator: members, generations, queue locks and modes of consumer groups |
+//! | [`directory`] | the broker groups and topics of the cluster, and the steps of the operations that change them |
 //! | [`catalog`], [`kafka`] | the partition catalog; consumer groups that divide partitions, and their offsets |
 //! | [`send_back`], [`new_groups`], [`group_options`] | SendBack; InitOffsets; SetGroupOptions, ListGroupOptions |
 //! | [`mqtt`] | Device: sessions of devices, their streams and retained messages |
@@ -46,6 +47,7 @@ mod coordinator;
 mod cuts;
 mod dead_letters;
 mod delivery;
+mod directory;
 mod disk_room;
 mod give_back;
 mod group_admin;
@@ -111,6 +113,8 @@ pub use check_back::check_transactions;
 pub use coordinator::sweep_consumer_groups;
 pub use cuts::keep_cuts;
 pub use dead_letters::bury_exhausted;
+pub use directory::group_list;
+pub use directory::upkeep::keep_directory;
 pub use growth::grow_topics;
 pub use histories::follow_histories;
 pub use hosted_group::{Consumption, Ended, EntryLimits, HostedGroup, Parts, Settings, TransactionSettings};
@@ -255,6 +259,11 @@ async fn execute(
     }
     if is_sign_of_life(request) {
         hosted.liveness.heard_of(ClientHash::of(&context.client_id));
+    }
+    if let Some(fence) = context.fence() {
+        Box::pin(offsets::barrier(hosted)).await?;
+        let step = Box::pin(carry_out(hosted, guard, context, request));
+        return Box::pin(directory::steps::execute(hosted, fence, step)).await;
     }
     let answer = match request {
         GroupRequest::Send(send) => produce::send(hosted, context, send).await,

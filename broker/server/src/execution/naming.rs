@@ -40,7 +40,8 @@ pub async fn create_topic(hosted: &HostedGroup, create: &CreateTopic) -> Result<
     // Whoever asked for the default is content with what is there.
     let differs = topic.settings.message_type != settings.message_type
         || create.queues != 0 && topic.settings.queues != settings.queues;
-    if differs {
+    // A step that is repeated may find the topic resized by a later one.
+    if differs && !super::directory::steps::is_executing() {
         return Err(Refused::new(
             Code::BadRequest,
             format!(
@@ -180,6 +181,7 @@ pub fn describe_view(topic: &TopicView) -> Option<TopicDescription> {
         config: topic.config.clone(),
         revoked_perm: topic.revoked_perm,
         reopened: topic.reopened,
+        stamp: topic.stamp.clone(),
     })
 }
 

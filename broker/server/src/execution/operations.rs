@@ -88,6 +88,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         Operation::AskDrained(_) | Operation::TraceMessage(_) | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
+        Operation::Directory(of) => super::directory::is_read_only(of),
         Operation::PartitionGroup(of) => super::kafka::partition_groups::is_read_only(of),
         Operation::ChangeQuota(_) | Operation::WatchQuotas(_) | Operation::SyncQuotas(_) => false,
         Operation::SetConsumerGroup(_)
@@ -218,6 +219,7 @@ pub async fn execute(
             Answered::ConsumerGroups(list_consumer_groups(hosted, request))
         }
         Operation::ShowProgress(request) => Answered::Progress(progress::show(hosted, request)),
+        Operation::Directory(of) => Answered::Directory(super::directory::execute(hosted, of).await?),
         Operation::Catalog(of) => Answered::Catalog(super::catalog::execute(hosted, of).await?),
         Operation::PartitionGroup(of) => {
             Answered::PartitionGroup(super::kafka::partition_groups::execute(hosted, context, of).await?)

@@ -99,6 +99,9 @@ pub async fn send(
         Some(topic) => topic,
         None => Box::pin(hosted.topic_or_create(&send.topic, None)).await?,
     };
+    if has_other_epoch(context, &topic) {
+        return Ok(GroupResponse::Moved);
+    }
     let topic = several_types(hosted, topic, send).await?;
     let with_tombstones = tombstones_of(&send.messages, |_| topic.config.is_compacted());
     let with_tombstones = with_tombstones.map(|messages| SendRequest { messages, ..send.clone() });
@@ -149,6 +152,12 @@ fn tombstones_of(
     messages.iter().any(is_marked).then(|| Arc::new(messages.iter().cloned().map(convert).collect()))
 }
 
+/// Whether the edge chose the queue by an earlier or later state of the topic.
+fn has_other_epoch(context: &CallContext, topic: &TopicView) -> bool {
+    let own = topic.stamp.as_ref().map_or(topic.created_at.get(), |stamp| stamp.epoch);
+    context.epochs().and_then(|epochs| epochs.get(&topic.name)).is_some_and(|placed| *placed != own)
+}
+
 /// Whether the producer chose the queue. The edge chooses it for FIFO and lite messages.
 fn has_chosen_queue(message: &Message) -> bool {
     message.queue.is_some() && !matches!(message.message_type, MessageType::Fifo | MessageType::Lite)
@@ -192,6 +201,9 @@ pub async fn store_batch(
     let mut targets = BTreeMap::new();
     for of in &batch.topics {
         let topic = hosted.state.topic(of.name.as_str()).ok_or_else(|| topic_not_found(of.name.as_str()))?;
+        if has_other_epoch(context, &topic) {
+            return Ok(GroupResponse::Moved);
+        }
         targets.insert(&of.name, Target::new(hosted, topic, of.generation));
     }
     let is_compacted = |name: &TopicName| targets.get(name).is_some_and(|of| of.topic.config.is_compacted());

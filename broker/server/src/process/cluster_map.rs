@@ -27,10 +27,11 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ledgermq_common::{GroupId, GroupName, NodeId};
 use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView};
-use ledgermq_proto::admin::{NodeAddresses, Roster, Rosters};
+use ledgermq_proto::admin::{GroupList, NodeAddresses, Roster, Rosters};
 use ledgermq_proto::forward::KnownGroups;
 use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_raft_store::Member;
@@ -64,6 +65,8 @@ pub struct MapKeeper {
     /// The copy beside the configuration file, and what it had at the start.
     copy: Option<(PathBuf, KnownGroups)>,
     saving: Mutex<()>,
+    /// The node started without data, and has not heard from another node since.
+    is_unconfirmed: AtomicBool,
 }
 
 impl ClusterMap {
@@ -83,8 +86,16 @@ impl ClusterMap {
                 }
             }
         }
+        let were_members = &members_of(&config.groups) | &members_of(&groups);
+        // A replica of a removed group keeps running, hidden, until the configuration no longer has it.
+        for removed in known.removed() {
+            groups.retain(|group| {
+                group.id != removed.id || config.hosted_groups().any(|own| own.id == group.id)
+            });
+            groups.iter_mut().filter(|group| group.id == removed.id).for_each(|group| group.standby = true);
+        }
         // One that never carried a group only takes requests, and was not removed.
-        let (were_members, members) = (members_of(&config.groups), members_of(&groups));
+        let members = members_of(&groups);
         nodes.retain(|node| members.contains(&node.id) || !were_members.contains(&node.id));
         let shown = groups.iter().filter(|group| !group.standby).map(|group| view_of(&nodes, group));
         let shown: BTreeMap<_, _> = shown.map(|group| (group.name.clone(), group)).collect();
@@ -138,6 +149,7 @@ impl MapKeeper {
             changes: watch::Sender::new(0),
             copy: None,
             saving: Mutex::default(),
+            is_unconfirmed: AtomicBool::new(false),
         };
         match fs::read(keeper.file()).map(|bytes| decode(&bytes)) {
             Ok(Some(stored)) => keeper.resume(stored),
@@ -161,6 +173,7 @@ impl MapKeeper {
                     .identities
                     .insert(group, (identity, if is_hosted { Source::Replica } else { Source::Peer }));
             }
+            known.directory = stored.directory;
             stored.rosters.into_iter().filter(|it| map.is_valid(it)).for_each(|it| known.set_roster(it));
         });
     }
@@ -273,6 +286,22 @@ impl MapKeeper {
         self.update(|known, map| take_if_newer(known, map, roster));
     }
 
+    /// Takes the list in the log of the replica on this node.
+    pub fn learn_directory(&self, list: GroupList) {
+        self.update(|known, _| known.take_directory(list));
+    }
+
+    /// Until another node reports, the map may lack groups that were added to the cluster.
+    pub fn set_unconfirmed(&self, is_unconfirmed: bool) {
+        if self.is_unconfirmed.swap(is_unconfirmed, Ordering::Relaxed) != is_unconfirmed {
+            self.changes.send_modify(|changes| *changes += 1);
+        }
+    }
+
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::Relaxed)
+    }
+
     /// Takes the rosters of a node that runs a release without group identities.
     pub fn learn(&self, Rosters { cluster, rosters }: Rosters) {
         self.merge(KnownGroups { cluster, rosters, ..KnownGroups::default() }, Report::Unsolicited);
@@ -283,6 +312,12 @@ impl MapKeeper {
         self.update(|known, map| {
             if told.cluster != self.config.cluster.name || !known.merge_identities(&told, report) {
                 return;
+            }
+            if self.is_unconfirmed.swap(false, Ordering::Relaxed) {
+                self.changes.send_modify(|changes| *changes += 1);
+            }
+            if let Some(list) = told.directory.clone() {
+                known.take_directory(list);
             }
             // The recovered group may never have had a roster.
             let has_none = |group: u32| {

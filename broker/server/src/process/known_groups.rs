@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledgermq_proto::admin::Roster;
+use ledgermq_proto::admin::{GroupList, GroupRecord, GroupState, Roster};
 use ledgermq_proto::forward::KnownGroups;
 use ledgermq_proto::raft::GroupIdentity;
 
@@ -37,6 +37,8 @@ pub struct Knowledge {
     /// Ordered by group id.
     pub rosters: Vec<Roster>,
     pub identities: BTreeMap<u32, (GroupIdentity, Source)>,
+    /// The newest list of the directory, once it has a removed group.
+    pub directory: Option<GroupList>,
 }
 
 /// Whether a roster that came with the identity `tagged` can be one of the group `own`. Older releases tag none.
@@ -60,6 +62,21 @@ impl Knowledge {
             rosters: self.rosters.clone(),
             identities: self.identities.iter().map(|(group, (identity, _))| (*group, *identity)).collect(),
             hosted: hosted.map(|(group, _)| *group).collect(),
+            directory: self.directory.clone(),
+        }
+    }
+
+    pub fn removed(&self) -> impl Iterator<Item = &GroupRecord> {
+        self.directory
+            .iter()
+            .flat_map(|list| &list.groups)
+            .filter(|group| group.state() == GroupState::Removed)
+    }
+
+    pub fn take_directory(&mut self, list: GroupList) {
+        let has_removed = || list.groups.iter().any(|group| group.state() == GroupState::Removed);
+        if self.directory.as_ref().map_or_else(has_removed, |known| known.revision < list.revision) {
+            self.directory = Some(list);
         }
     }
 
@@ -76,6 +93,8 @@ impl Knowledge {
     pub fn set_identity(&mut self, group: u32, identity: GroupIdentity, source: Source) {
         let old = self.identity(group);
         if !can_belong(old, Some(identity)) {
+            // The new history of the home group may not have the removal.
+            self.directory.take_if(|list| list.groups.first().is_some_and(|home| home.id == group));
             if old.is_none_or(|old| old.origin == identity.origin) {
                 self.rosters.iter_mut().filter(|it| it.group_id == group).for_each(|it| it.version = 0);
             } else {
@@ -138,7 +157,7 @@ mod tests {
         let (id, created_ms) = (restored_ms, restored_ms);
         let identity = GroupIdentity { id, origin: id, restored_ms, created_ms, ..GroupIdentity::default() };
         let rosters = [1, 2].map(|group_id| Roster { group_id, version: 7, ..Roster::default() }).into();
-        Knowledge { rosters, identities: [(1, (identity, source))].into() }
+        Knowledge { rosters, identities: [(1, (identity, source))].into(), directory: None }
     }
 
     #[test]

@@ -335,6 +335,7 @@ impl Broker {
         }
         if executor.groups().all(|hosted| hosted.group().was_blank()) {
             // Its configuration may lack groups, and sends must not be placed by a part of them.
+            maps.set_unconfirmed(config.nodes.len() > 1);
             admin::rosters::exchange(&node).await;
         }
         tasks.spawn(admin::balancer::run(Arc::clone(&node)));

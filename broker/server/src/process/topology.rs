@@ -33,7 +33,12 @@ impl BrokerTopology {
 
 impl Topology for BrokerTopology {
     fn cluster(&self) -> Option<Arc<ClusterView>> {
-        Some(Arc::clone(&self.maps.map().view))
+        let is_known = !self.maps.is_unconfirmed() || self.executor.groups().any(|hosted| hosted.leads());
+        is_known.then(|| Arc::clone(&self.maps.map().view))
+    }
+
+    fn is_removed(&self, group: &GroupName) -> bool {
+        self.maps.map().known.removed().any(|removed| removed.name == group.as_str())
     }
 
     fn identity(&self, group: &GroupName) -> Option<GroupIdentity> {

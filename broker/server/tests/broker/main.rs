@@ -9,6 +9,7 @@ mod dead_letters;
 mod delayed;
 mod departures;
 mod differing_filters;
+mod directory;
 mod disk_use;
 mod encrypted_nodes;
 mod failover;

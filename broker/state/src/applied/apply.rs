@@ -86,7 +86,12 @@ impl Applied {
         Ok(answer)
     }
 
-    fn execute(&mut self, command: Command, payload_at: PhysicalOffset, effects: &mut Effects) -> Answer {
+    pub(super) fn execute(
+        &mut self,
+        command: Command,
+        payload_at: PhysicalOffset,
+        effects: &mut Effects,
+    ) -> Answer {
         if self.feature_level() < command.feature_level() {
             return Answer::Refused(Refusal::Malformed);
         }
@@ -187,6 +192,10 @@ impl Applied {
             Command::ConfigureTopic(command) => self.configure_topic(command, effects),
             Command::SetRevokedPerm(command) => Ok(self.set_revoked_perm(command)),
             Command::SetKvConfig(command) => Ok(self.set_kv_config(command)),
+            Command::BeginOperation(command) => Ok(self.begin_operation(command)),
+            Command::CompleteOperation(command) => Ok(self.complete_operation(command)),
+            Command::SetGroups(list) => Ok(self.set_groups(list)),
+            Command::OperationStep(step) => self.operation_step(step, effects),
             Command::ChangeCatalog(command) => Ok(self.change_catalog(command)),
             Command::CreateConfiguredTopic(command) => self.create_configured_topic(command, effects),
             Command::JoinPartitionGroup(of) => Ok(Answer::PartitionGroup(self.join_partition_group(of))),
@@ -421,6 +430,7 @@ impl Applied {
         self.drop_filters(|_, topic| topic == id);
         self.drop_generations(id);
         self.drop_history_ends(id);
+        self.drop_stamp(id);
         self.set_topic_config(id, Default::default());
         self.drop_locks(|_, topic, _| topic == id);
         self.mark_mixed(id, false);

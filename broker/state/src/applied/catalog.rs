@@ -1,4 +1,4 @@
-//! The partition catalog, which the home group stores (ADR 0073).
+//! The topics of the [directory](super::directory), with their partition numbers (ADR 0073).
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
@@ -23,7 +23,9 @@ use crate::encoded::encoded_fields;
 use crate::machine::BrokerState;
 use crate::names::CatalogId;
 use crate::records::{Alone, RecordKey, alone, in_map};
+use crate::topic_map::TopicMap;
 
+/// For the entries that lookups add below the feature level of the directory.
 pub const CATALOG_TOPICS_MAX: usize = 2_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub struct CatalogTopic {
 
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    pub(crate) topics: BTreeMap<CatalogId, Arc<CatalogTopic>>,
+    pub(crate) topics: TopicMap<Arc<CatalogTopic>, CatalogId>,
     /// Derived from `topics`.
     names: BTreeMap<Box<str>, CatalogId>,
     last_id: u32,
@@ -55,6 +57,11 @@ impl Catalog {
         Some((id, self.topics.get(&id)?))
     }
 
+    /// 0 if the topic has no entry.
+    pub(super) fn version(&self, name: &str) -> LogIndex {
+        self.named(name).map_or(LogIndex(0), |(_, topic)| topic.version)
+    }
+
     pub(crate) fn has_partition(&self, topic: CatalogId, partition: u32) -> bool {
         self.topics.get(&topic).is_some_and(|topic| (partition as usize) < topic.entry.partitions.len())
     }
@@ -65,15 +72,15 @@ impl Applied {
     pub(super) fn change_catalog(&mut self, command: ChangeCatalog) -> Answer {
         let mut fits = true;
         for change in command.changes {
-            fits &= self.change_catalog_entry(change);
+            fits &= self.change_catalog_entry(change, CATALOG_TOPICS_MAX);
         }
         Answer::ConfigSet(fits)
     }
 
-    fn change_catalog_entry(&mut self, change: CatalogChange) -> bool {
+    pub(super) fn change_catalog_entry(&mut self, change: CatalogChange, topics_max: usize) -> bool {
         let CatalogChange { version, removes, stores, entry } = change;
         let mut present = self.catalog.named(&entry.name).map(|(id, topic)| (id, Arc::clone(topic)));
-        if present.as_ref().map_or(LogIndex(0), |(_, topic)| topic.version) != version {
+        if self.catalog.version(&entry.name) != version {
             return true;
         }
         if let Some((id, _)) = present.take_if(|_| removes) {
@@ -92,7 +99,7 @@ impl Applied {
                 id
             }
             None => {
-                let has_room = self.catalog.topics.len() < CATALOG_TOPICS_MAX;
+                let has_room = self.catalog.topics.len() < topics_max;
                 let Some(id) = self.catalog.last_id.checked_add(1).filter(|_| has_room) else { return false };
                 self.catalog.last_id = id;
                 self.dirty.insert(RecordKey::LastCatalogId(Alone));

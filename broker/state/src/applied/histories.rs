@@ -165,6 +165,12 @@ impl BrokerState {
     /// The first `max` topics of the catalog from `from` on.
     pub fn catalog_topics_from(&self, from: CatalogId, max: usize) -> Vec<(CatalogId, Arc<CatalogTopic>)> {
         let applied = self.applied_state();
-        applied.catalog.topics.range(from..).take(max).map(|(id, topic)| (*id, Arc::clone(topic))).collect()
+        applied
+            .catalog
+            .topics
+            .after(CatalogId(from.get().saturating_sub(1)))
+            .take(max)
+            .map(|(id, topic)| (*id, Arc::clone(topic)))
+            .collect()
     }
 }

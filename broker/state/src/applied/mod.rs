@@ -12,6 +12,8 @@ pub(crate) mod auto_created;
 mod batch;
 pub(crate) mod catalog;
 pub(crate) mod dead_letters;
+pub(crate) mod directory;
+mod fences;
 mod filters;
 pub(crate) mod generations;
 pub(crate) mod group_admin;
@@ -179,6 +181,8 @@ pub(crate) struct Applied {
     pub(crate) mixed: TopicMap<()>,
     pub(crate) configs: topic_config::Configs,
     pub(crate) catalog: catalog::Catalog,
+    pub(crate) directory: directory::Directory,
+    pub(crate) fences: fences::Fences,
     pub(crate) partition_groups: kafka::partition_groups::PartitionGroups,
     /// Consumer groups that consume by offsets.
     pub(crate) by_offsets: BTreeMap<ConsumerGroupId, ByOffsets>,

@@ -25,6 +25,7 @@ mod catalog;
 mod dead_letter;
 mod delivery;
 mod delivery_steps;
+mod directory;
 mod feature_level;
 pub(crate) mod fields;
 mod filters;
@@ -73,6 +74,9 @@ pub use delivery::{
     ReleaseClient,
 };
 pub use delivery_steps::{DeliverySteps, encode_delivery_steps};
+pub use directory::{
+    BeginOperation, CompleteOperation, Fence, GroupList, GroupRecord, OperationStep, Subject,
+};
 pub use feature_level::RaiseFeatureLevel;
 pub use filters::SetFilters;
 pub use fingerprint::Fingerprint;
@@ -328,6 +332,10 @@ commands! {
     206 ClearConsumerGroup(ClearConsumerGroup) since GROUP_OPTIONS,
     152 ContestLocks(LockQueues) since CONTESTED_LOCKS,
     210 ChangeQuota(ChangeQuota) since QUOTAS,
+    160 BeginOperation(BeginOperation) since DIRECTORY,
+    161 CompleteOperation(CompleteOperation) since DIRECTORY,
+    162 SetGroups(GroupList) since DIRECTORY,
+    163 OperationStep(OperationStep) since DIRECTORY,
 }
 
 /// The kind of an encoded command, and the feature level that a group needs for it.

@@ -15,6 +15,7 @@ mod determinism;
 mod device_steps;
 mod devices;
 mod differing_filters;
+mod directory;
 mod durability;
 mod equal_ids;
 mod feature_levels;

@@ -1,16 +1,16 @@
 //! The partition catalog: one stable numbering of a topic's queues across all broker groups (ADR 0073).
 //!
-//! The home group stores an entry for each topic that was looked up. A node caches the entries that it uses, and
+//! The directory has an entry for each topic. A node caches the entries that it uses, and
 //! compares one with its own replicas at every lookup, so a change by any protocol is noticed without a message.
 //!
 //! | Situation | Lookup |
 //! |---|---|
 //! | cached, and the local replicas agree | returns at once |
 //! | the same, and this node does not host every broker group | asks the leaders every [`UNVERIFIED_FOR`] |
-//! | not cached, or a replica disagrees | asks the leaders, and brings the entry up to date ([`resolve`]) |
+//! | not cached, or a replica disagrees | reads the entry, and asks the leaders for the settings ([`resolve`]) |
 //! | a leader does not respond | the cached entry, unless the topic is known to be a new one; otherwise a retryable error |
 
-mod numbering;
+pub(super) mod numbering;
 mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -192,7 +192,10 @@ impl Metadata {
         if create && self.router.topology().auto_create_topics() {
             for (name, lookup) in found.iter_mut().filter(|(_, lookup)| is_not_found(lookup)) {
                 *lookup =
-                    self.plan_topic(context, name, None, Values::new(), true).await.map(|(topic, _)| topic);
+                    match Box::pin(self.create_partitions(context, name, None, &Values::new(), true)).await {
+                        Ok(_) => self.current_partitioned_topic(context, name).await,
+                        Err(refused) => Err(refused),
+                    };
             }
         }
         names.iter().filter_map(|name| found.get(name).cloned()).collect()
@@ -214,16 +217,6 @@ impl Metadata {
         only(self.refresh_topics(context, &[name]).await)
     }
 
-    /// Brings the entry of a topic up to date, if it has one. The entry of a deleted topic goes with its offsets.
-    pub async fn update_catalog_entry(&self, context: &CallContext, name: &TopicName) -> Result<(), Refused> {
-        let home = self.router.home_group(context).await?;
-        if self.catalog_call(&home, context, resolve::read(&[name])).await?.entries.is_empty() {
-            return Ok(());
-        }
-        let lookup = self.current_partitioned_topic(context, name).await;
-        if is_not_found(&lookup) { Ok(()) } else { lookup.map(drop) }
-    }
-
     /// Creates a topic with this number of partitions, or the default. Also returns whether this call created it.
     pub async fn create_partitioned_topic(
         &self,
@@ -236,7 +229,8 @@ impl Metadata {
         if !is_not_found(&lookup) {
             return lookup.map(|topic| (topic, false));
         }
-        self.plan_topic(context, name, partitions, settings, false).await
+        let is_new = Box::pin(self.create_partitions(context, name, partitions, &settings, false)).await?;
+        Ok((self.current_partitioned_topic(context, name).await?, is_new))
     }
 
     /// The first `max` topic names after `after`, of all broker groups, without those that a Deny rule hides.
@@ -262,8 +256,10 @@ impl Metadata {
     ) -> BoxFuture<'a, Vec<Lookup>> {
         Box::pin(async move {
             let asked_at = Instant::now();
-            let lookups =
-                self.resolve(context, names).await.unwrap_or_else(|refused| vec![Err(refused); names.len()]);
+            let lookups = self
+                .resolve(context, names, false)
+                .await
+                .unwrap_or_else(|refused| vec![Err(refused); names.len()]);
             for (name, lookup) in names.iter().zip(&lookups) {
                 if let Ok(topic) = lookup {
                     let is_fallback =
@@ -284,7 +280,8 @@ impl Metadata {
         else {
             return Known::Nothing;
         };
-        let (mut differs, mut is_unverified) = (false, false);
+        let mut differs = topic.parts.iter().any(|part| !cluster.groups.contains_key(&part.group));
+        let mut is_unverified = false;
         for group in cluster.groups.keys() {
             let part = topic.parts.iter().find(|part| part.group == *group && part.queues > 0);
             match (self.router.topology().topic(group, name), part) {

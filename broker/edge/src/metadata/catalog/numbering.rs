@@ -17,14 +17,14 @@ use crate::metadata::topics::order_for;
 
 /// What the leader of a broker group says about a topic.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Report<'a> {
+pub(in crate::metadata) enum Report<'a> {
     Has(&'a TopicPart),
     Lacks,
     Silent,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Verdict {
+pub(in crate::metadata) enum Verdict {
     /// The entry, or its absence, is right.
     Keep,
     /// An entry with the number 0 is a new topic.
@@ -49,24 +49,28 @@ pub fn deal(topic: &TopicName, mut queues: BTreeMap<GroupName, u32>, total: u32)
 }
 
 /// The salt, zeros, and the number.
-pub(super) fn id_of(entry: &CatalogEntry) -> [u8; 16] {
+pub(in crate::metadata) fn id_of(entry: &CatalogEntry) -> [u8; 16] {
     (u128::from(entry.salt) << 64 | u128::from(entry.number)).to_be_bytes()
 }
 
-pub(super) fn number_of(id: [u8; 16]) -> u32 {
+pub(in crate::metadata) fn number_of(id: [u8; 16]) -> u32 {
     u128::from_be_bytes(id) as u32
 }
 
 /// A salt whose id does not begin with a dash in Base64, which command lines would take for an option.
-pub(super) fn new_salt() -> u64 {
-    rand::random::<u64>() >> 1 | 1
+pub(in crate::metadata) fn salt_from(random: u64) -> u64 {
+    random >> 1 | 1
 }
 
-/// `reports` has every broker group by id, in the order of [`deal`]. They must be newer than `entry`, and the plan
+/// `reports` has the known broker groups by id, in the order of [`deal`]. They must be newer than `entry`, and the plan
 /// of the entry must have been carried out or given up.
-pub(super) fn reconcile(name: &str, entry: Option<&CatalogEntry>, reports: &[(u32, Report<'_>)]) -> Verdict {
+pub(in crate::metadata) fn reconcile(
+    name: &str,
+    entry: Option<&CatalogEntry>,
+    reports: &[(u32, Report<'_>)],
+) -> Verdict {
     let report_of =
-        |group: u32| reports.iter().find(|(id, _)| *id == group).map_or(Report::Lacks, |(_, of)| *of);
+        |group: u32| reports.iter().find(|(id, _)| *id == group).map_or(Report::Silent, |(_, of)| *of);
     let may_live = |part: &Part| match report_of(part.group) {
         Report::Has(found) => (found.topic_id, found.created_ms) == (part.topic_id, part.created_ms),
         Report::Lacks => false,
@@ -79,7 +83,9 @@ pub(super) fn reconcile(name: &str, entry: Option<&CatalogEntry>, reports: &[(u3
             return if entry.is_some() { Verdict::Remove } else { Verdict::Keep };
         }
         Some(entry) if entry.plan.is_some() => CatalogEntry { plan: None, ..entry.clone() },
-        _ => CatalogEntry { name: name.to_owned(), salt: new_salt(), ..CatalogEntry::default() },
+        _ => {
+            CatalogEntry { name: name.to_owned(), salt: salt_from(rand::random()), ..CatalogEntry::default() }
+        }
     };
     for part in next.parts.iter_mut().filter(|part| matches!(report_of(part.group), Report::Lacks)) {
         part.queues = 0;
@@ -140,6 +146,12 @@ mod tests {
         let again = stored(Some(&half), Lacks, Has(&part(10, 1)));
         assert_eq!(again.partitions, [1]);
         assert_ne!(id_of(&again), id_of(&whole));
+    }
+
+    #[test]
+    fn a_broker_group_that_the_node_does_not_know_keeps_its_part() {
+        let entry = stored(None, Has(&part(5, 1)), Lacks);
+        assert_eq!(reconcile("t", Some(&entry), &[(1, Lacks)]), Verdict::Keep);
     }
 
     #[test]

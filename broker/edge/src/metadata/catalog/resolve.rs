@@ -1,23 +1,25 @@
-//! Brings catalog entries up to date. Any node does this, in rounds:
+//! Reads catalog entries, and the settings of their topics from the leaders. Once the directory has imported all
+//! topics, that is all. Before, the lookup also brings the entry up to date, in rounds:
 //!
 //! 1. Read the entries from the home group.
 //! 2. Carry out the plan of a topic that is being created. Its creator may have died.
 //! 3. Ask the leader of every broker group for its part of the topics.
 //! 4. Store each entry that has to change, on the condition that it is still the one of step 1.
 //!
-//! The reports of step 3 are newer than the entry, so an entry never goes back to an older state.
+//! The reports of step 3 are newer than the entry, so an entry never goes back to an older state. Only a
+//! deletion or a creation removes the entry of a topic that no broker group has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::MessageType;
-use ledgermq_common::topic_config::{TopicConfig, Values};
+use ledgermq_common::topic_config::TopicConfig;
 use ledgermq_common::{GroupId, GroupName, QueueId, TopicName};
 use ledgermq_proto::admin::catalog_entry::Plan;
-use ledgermq_proto::admin::catalog_operation::{Change, Changes, CreatePart, Kind, Names};
+use ledgermq_proto::admin::catalog_operation::{Change, Changes, Kind, Names};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{
@@ -26,23 +28,25 @@ use ledgermq_proto::admin::{
 use tokio::time::Instant;
 
 use super::numbering::{self, Report, Verdict};
-use super::{Lookup, Part, PartitionedTopic, deal};
+use super::{Lookup, Part, PartitionedTopic};
 use crate::metadata::Metadata;
+use crate::metadata::directory::{Listing, topic_subject};
 use crate::metadata::topics::order_for;
 use crate::request::topology::ClusterView;
 use crate::request::{
-    CallContext, Code, GroupRequest, GroupResponse, Refused, topic_not_found, wrong_response,
+    CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused, topic_not_found, wrong_response,
 };
 
 /// Another round follows each change of an entry.
-const ROUNDS_MAX: usize = 8;
+const ROUNDS_MAX: usize = 20;
+const CREATION_POLL: Duration = Duration::from_millis(50);
 /// How long a broker group without a leader delays the lookup of a topic that has an entry.
 const REPORT_WITHIN: Duration = Duration::from_millis(1_300);
 
 /// The response of each broker group, by topic.
 type Reports = BTreeMap<GroupName, Result<BTreeMap<String, TopicPart>, Refused>>;
 
-pub(super) fn read(names: &[&TopicName]) -> Kind {
+fn read(names: &[&TopicName]) -> Kind {
     Kind::Read(listed(names))
 }
 
@@ -79,70 +83,30 @@ impl Metadata {
         }
     }
 
-    /// Has every broker group validate its part of a new topic, and returns the queues of each.
-    pub async fn validate_new_topic(
+    /// Below the feature level of the directory: stores the plan of a new topic, which the next lookup carries out.
+    /// Returns whether it was the first plan.
+    pub(in crate::metadata) async fn store_plan(
         &self,
         context: &CallContext,
         name: &TopicName,
-        partitions: Option<u32>,
-        settings: &Values,
-        is_automatic: bool,
-    ) -> Result<Plan, Refused> {
-        let cluster = self.router.cluster(context).await?;
-        let groups = cluster.groups.len() as u32;
-        let total = partitions.unwrap_or(self.router.topology().default_queues().saturating_mul(groups));
-        let max = ledgermq_common::limits::TOPIC_QUEUES_MAX.saturating_mul(groups);
-        if !(1..=max).contains(&total) {
-            let why = format!("topic {name} would have {total} partitions; it must have 1 to {max}");
-            return Err(Refused::new(Code::BadRequest, why));
-        }
-        let dealt = deal(name, cluster.groups.keys().map(|group| (group.clone(), 0)).collect(), total);
-        let queues =
-            cluster.groups.values().filter_map(|group| Some((group.id.get(), *dealt.get(&group.name)?)));
-        let plan = Plan { queues: queues.collect(), settings: settings.clone(), is_automatic };
-        self.create_parts(context, &cluster, name, &plan, true).await?;
-        Ok(plan)
-    }
-
-    /// Stores the plan of a new topic, so that no node sees a part of it, and carries it out. Also returns whether
-    /// the topic is the one of this plan.
-    pub(super) async fn plan_topic(
-        &self,
-        context: &CallContext,
-        name: &TopicName,
-        partitions: Option<u32>,
-        settings: Values,
-        is_automatic: bool,
-    ) -> Result<(Arc<PartitionedTopic>, bool), Refused> {
-        let plan = self.validate_new_topic(context, name, partitions, &settings, is_automatic).await?;
-        let salt = numbering::new_salt();
+        plan: Plan,
+    ) -> Result<bool, Refused> {
+        self.update_catalog_entry(context, name).await?;
+        let salt = numbering::salt_from(rand::random());
         let entry =
             CatalogEntry { name: name.to_string(), salt, plan: Some(plan), ..CatalogEntry::default() };
         let stored =
             self.catalog_call(&self.router.home_group(context).await?, context, Kind::Plan(entry)).await?;
-        let own = stored.entries.iter().find(|entry| entry.salt == salt).map(numbering::id_of);
-        let topic = self.current_partitioned_topic(context, name).await?;
-        let is_own = own == Some(topic.id);
-        Ok((topic, is_own))
+        Ok(stored.entries.iter().any(|entry| entry.salt == salt))
     }
 
-    async fn create_parts(
-        &self,
-        context: &CallContext,
-        cluster: &ClusterView,
-        name: &TopicName,
-        plan: &Plan,
-        dry_run: bool,
-    ) -> Result<(), Refused> {
-        let parts =
-            plan.queues.iter().filter_map(|(id, queues)| Some((cluster.group_by_id(GroupId(*id))?, *queues)));
-        let calls = parts.map(|(group, queues)| {
-            let (topic, settings, is_automatic) =
-                (name.to_string(), plan.settings.clone(), plan.is_automatic);
-            let create = CreatePart { topic, queues, settings, is_automatic, dry_run };
-            self.catalog_call(&group.name, context, Kind::CreatePart(create))
-        });
-        try_join_all(Vec::from_iter(calls)).await.map(drop)
+    /// Below the feature level of the directory: removes the entry of a deleted topic, with its offsets.
+    pub async fn update_catalog_entry(&self, context: &CallContext, name: &TopicName) -> Result<(), Refused> {
+        let home = self.router.home_group(context).await?;
+        if !self.catalog_call(&home, context, read(&[name])).await?.entries.is_empty() {
+            Box::pin(self.resolve(context, &[name], true)).await?;
+        }
+        Ok(())
     }
 
     /// One lookup for each of the distinct `names`.
@@ -150,6 +114,7 @@ impl Metadata {
         &self,
         context: &CallContext,
         names: &[&TopicName],
+        removes: bool,
     ) -> Result<Vec<Lookup>, Refused> {
         // Whoever may look a topic up may have it numbered, and a plan was authorized when it was stored.
         let context = &context.by_this_node();
@@ -160,7 +125,7 @@ impl Metadata {
             if open.is_empty() {
                 break;
             }
-            found.extend(self.resolve_once(context, &open).await?);
+            found.extend(self.resolve_once(context, &open, removes).await?);
         }
         let changing =
             |name| Refused::new(Code::HaNotAvailable, format!("topic {name} keeps changing; retry"));
@@ -172,9 +137,14 @@ impl Metadata {
         &self,
         context: &CallContext,
         names: &[&TopicName],
+        removes: bool,
     ) -> Result<Vec<(TopicName, Lookup)>, Refused> {
-        let (cluster, home) = (self.router.cluster(context).await?, self.router.home_group(context).await?);
-        let entries = self.catalog_call(&home, context, read(names)).await?.entries;
+        let listing = self.listing(context, names.iter().map(|name| topic_subject(name)).collect()).await?;
+        let (cluster, home) = (Arc::clone(&listing.cluster), self.router.home_group(context).await?);
+        let entries = match listing.page.is_supported {
+            true => listing.page.entries.clone(),
+            false => self.catalog_call(&home, context, read(names)).await?.entries,
+        };
         let entries: BTreeMap<&str, &CatalogEntry> =
             entries.iter().map(|entry| (entry.name.as_str(), entry)).collect();
         let mut failed_plans = BTreeMap::new();
@@ -186,10 +156,10 @@ impl Metadata {
             }
         }
         let has_entries = entries.values().any(|entry| entry.plan.is_none());
-        let reports = self.reports(context, &cluster, names, has_entries).await;
+        let reports = self.reports(context, &listing, names, has_entries).await;
         let failure = || {
             let refused = reports.values().find_map(|report| report.as_ref().err());
-            refused.cloned().unwrap_or_else(|| wrong_response(&home))
+            refused.cloned().unwrap_or_else(|| CallFailed::TopologyUnknown.into())
         };
 
         let (mut done, mut changes) = (Vec::new(), Vec::new());
@@ -208,10 +178,17 @@ impl Metadata {
                 version: entry.map_or(0, |entry| entry.version),
                 entry: next,
             };
-            match numbering::reconcile(name.as_str(), entry, &in_order(&cluster, &reports, name)) {
-                Verdict::Store(next) => changes.push(change(Some(next))),
-                Verdict::Remove => changes.push(change(None)),
-                Verdict::Keep => {
+            let parts = in_order(&cluster, &reports, name);
+            let is_read_only = listing.maintains(name.as_str());
+            match numbering::reconcile(name.as_str(), entry, &parts) {
+                Verdict::Store(next) if !is_read_only => changes.push(change(Some(next))),
+                // Its creation is about to complete.
+                Verdict::Store(CatalogEntry { number: 0, .. }) => {}
+                Verdict::Remove if removes || entry.is_some_and(|entry| entry.plan.is_some()) => {
+                    changes.push(change(None))
+                }
+                Verdict::Remove => done.push((name.clone(), Err(topic_not_found(name.as_str())))),
+                Verdict::Keep | Verdict::Store(_) => {
                     let topic = entry.map(|entry| topic_of(name, entry, &cluster, &home, &reports));
                     let topic = topic.ok_or_else(|| topic_not_found(name.as_str()));
                     done.push((
@@ -224,6 +201,8 @@ impl Metadata {
         }
         if !changes.is_empty() {
             self.catalog_call(&home, context, Kind::Change(Changes { changes })).await?;
+        } else if done.len() < names.len() {
+            tokio::time::sleep(CREATION_POLL).await;
         }
         Ok(done)
     }
@@ -231,28 +210,29 @@ impl Metadata {
     async fn reports(
         &self,
         context: &CallContext,
-        cluster: &ClusterView,
+        listing: &Listing,
         names: &[&TopicName],
         is_brief: bool,
     ) -> Reports {
         let deadline =
             if is_brief { context.deadline.min(Instant::now() + REPORT_WITHIN) } else { context.deadline };
         let context = &CallContext { deadline, ..context.clone() };
-        let calls = cluster
-            .groups
-            .keys()
-            .map(|group| self.catalog_call(group, context, Kind::DescribeParts(listed(names))));
+        let groups = BTreeSet::from_iter(names.iter().flat_map(|name| listing.groups_to_ask(name.as_str())));
+        let calls =
+            groups.iter().map(|group| self.catalog_call(group, context, Kind::DescribeParts(listed(names))));
         let results = join_all(Vec::from_iter(calls)).await;
         let by_name =
             |result: CatalogResult| result.parts.into_iter().map(|part| (part.name.clone(), part)).collect();
-        cluster.groups.keys().cloned().zip(results.into_iter().map(|result| result.map(by_name))).collect()
+        groups.into_iter().zip(results.into_iter().map(|result| result.map(by_name))).collect()
     }
 }
 
 fn report<'a>(reports: &'a Reports, group: &GroupName, name: &TopicName) -> Report<'a> {
     match reports.get(group) {
         Some(Ok(parts)) => parts.get(name.as_str()).map_or(Report::Lacks, Report::Has),
-        _ => Report::Silent,
+        Some(Err(_)) => Report::Silent,
+        // The directory says so.
+        None => Report::Lacks,
     }
 }
 

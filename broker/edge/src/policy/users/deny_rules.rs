@@ -149,6 +149,7 @@ fn filter_result(
         | Answered::LiteTopicSet(_)
         | Answered::Growth(_)
         | Answered::Catalog(_)
+        | Answered::Directory(_)
         | Answered::Drained(_)
         | Answered::TopicQueues(_)
         | Answered::ConfigSet(_)

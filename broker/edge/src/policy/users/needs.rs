@@ -129,6 +129,8 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
             }
         },
         Operation::ResolveTransaction(_) => Intent::AdministerCluster,
+        // A node authorizes the steps of an operation, and records it in its own name.
+        Operation::Directory(_) => Intent::AdministerCluster,
         Operation::Catalog(of) => of_catalog(of.kind.as_ref()?)?,
         Operation::PartitionGroup(of) => of_partition_group(&of.group, of.kind.as_ref()?)?,
         Operation::ListTransactionConflicts(_)

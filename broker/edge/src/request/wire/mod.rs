@@ -7,6 +7,7 @@ mod messages;
 pub mod placement;
 pub mod protobuf;
 mod records;
+pub mod stamp;
 pub mod topic_config;
 mod transactions;
 
@@ -56,6 +57,8 @@ pub(crate) fn write_request(
             internal: context.internal,
             user: context.asker.as_ref().map(|asker| asker.user.to_string()).unwrap_or_default(),
             users_at: context.asker.as_ref().map_or(0, |asker| asker.users_at),
+            fence: context.fence().cloned(),
+            epochs: context.epochs().cloned().unwrap_or_default(),
         }),
         request: Some(write_content(request, now)),
         generation: match request {
@@ -199,6 +202,7 @@ pub(crate) fn read_request(
         peer: context.peer.parse().ok(),
         protocol: "",
         connection: None,
+        condition: stamp::read_condition(context.fence, context.epochs),
         internal: context.internal,
         asker: (!context.user.is_empty())
             .then(|| Asker { user: context.user.as_str().into(), users_at: context.users_at }),
@@ -663,6 +667,7 @@ fn write_topic(topic: TopicDescription) -> pb::Topic {
         config: topic_config::write(&topic.config),
         revoked_perm: topic.revoked_perm.into(),
         reopened_ms: topic.reopened.get(),
+        stamp: topic.stamp.as_deref().map(stamp::write),
     }
 }
 
@@ -677,6 +682,7 @@ fn read_topic(topic: pb::Topic) -> Result<TopicDescription, NameError> {
         config: topic_config::read(topic.config),
         revoked_perm: u8::try_from(topic.revoked_perm).unwrap_or_default(),
         reopened: UnixMillis(topic.reopened_ms),
+        stamp: topic.stamp.map(stamp::read),
     })
 }
 

@@ -169,6 +169,10 @@ impl LocalGroups for Member {
             GroupRequest::DescribeConsumerGroup(_) => {
                 GroupResponse::ConsumerGroup(self.agreed.consumer_group.lock().clone())
             }
+            GroupRequest::Operation(_) => GroupResponse::Refused(ledgermq_edge::request::Refused::new(
+                ledgermq_edge::request::Code::NotImplemented,
+                "no operations",
+            )),
             _ => GroupResponse::Done,
         })
     }
@@ -474,6 +478,7 @@ pub fn topic(name: &str, message_type: MessageType) -> TopicDescription {
         config: Default::default(),
         revoked_perm: 0,
         reopened: Default::default(),
+        stamp: None,
     }
 }
 

@@ -17,6 +17,7 @@ const FINDINGS_MAX: usize = 1_000;
 const LAG_AGE_MS_MIN: u64 = 60_000;
 /// Twice the timeout that producers ask for by default.
 const TRANSACTION_AGE_MS_MAX: u64 = 120_000;
+const OPERATION_AGE_MS_MAX: u64 = 10_000;
 
 pub fn check(hosted: &HostedGroup) -> Inspected {
     let state = &hosted.state;
@@ -32,6 +33,13 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
         count: now.saturating_ms_since(started_at),
         ..Problem::TransactionLongOpen.finding()
     })));
+    let open = state.open_operations().into_iter().map(|(_, operation)| Finding {
+        topic: operation.subject.topic.clone(),
+        consumer_group: operation.subject.consumer_group.clone(),
+        count: now.saturating_ms_since(operation.began_at),
+        ..Problem::OperationStalled.finding()
+    });
+    findings.extend(greatest(open.filter(|finding| finding.count > OPERATION_AGE_MS_MAX)));
     if state.revoked_perm() & perm::WRITE != 0 {
         findings.push(Finding { group: hosted.name.to_string(), ..Problem::WritesDisabled.finding() });
     }

@@ -9,13 +9,14 @@
 //!
 //! They are separate so that a broker group without a leader delays no will.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::subjects::{DEFAULT_TOPIC, share_group};
-use ledgermq_common::{ConsumerGroupName, GroupName};
+use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, LogIndex};
 use ledgermq_edge::Edge;
 use ledgermq_edge::mqtt::lease_holder;
 use ledgermq_edge::request::{CallContext, Code};
@@ -55,12 +56,13 @@ pub async fn keep_device_sessions(hosted: Weak<HostedGroup>, edge: Edge) {
             }
         };
         let across = async {
-            let mut refreshed = Instant::now();
+            let (mut refreshed, mut followed) = (Instant::now(), Followed::new());
             while let Some(hosted) = active() {
                 release_orphans(&hosted, &edge).await;
                 let mut done = close_shares(&hosted, &edge).await;
-                if refreshed.elapsed() >= REFRESH_INTERVAL {
-                    (done, refreshed) = (done.and(refresh_streams(&hosted, &edge).await), Instant::now());
+                if hosted.state.has_directory() || refreshed.elapsed() >= REFRESH_INTERVAL {
+                    (done, refreshed) =
+                        (done.and(refresh_streams(&hosted, &edge, &mut followed).await), Instant::now());
                 }
                 if let Err(ended) = done {
                     tracing::debug!(group = %hosted.name, ?ended, "the upkeep of bindings and shares failed; will retry");
@@ -170,25 +172,67 @@ async fn close_shares(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Follows bound topics that have grown, spread to another broker group, or were deleted or created again.
-async fn refresh_streams(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
-    let (context, known) = (CallContext::internal(CALL_TIMEOUT), hosted.state.bindings());
+/// By bound topic: the versions of its directory entry and of the bindings when its streams were last compared.
+type Followed = BTreeMap<String, (Option<LogIndex>, u64)>;
+
+/// Follows bound topics that have grown, spread to another broker group, or were deleted or created again. Below the
+/// feature level of the directory, that needs asking every broker group each time.
+async fn refresh_streams(hosted: &HostedGroup, edge: &Edge, followed: &mut Followed) -> Result<(), Ended> {
+    let (context, known) = (&CallContext::internal(CALL_TIMEOUT), hosted.state.bindings());
     if hosted.state.topic(DEFAULT_TOPIC).is_none() && hosted.state.device_stats().connected > 0 {
-        edge.mqtt().bind_default_topic(&context).await?;
+        edge.mqtt().bind_default_topic(context).await?;
     }
-    let all = edge.mqtt().describe_queues(&context, |_| true, known.topics.keys().cloned().collect()).await?;
-    for topic in known.topics.keys() {
-        let parts = all.iter().filter(|part| part.topic == *topic).cloned().collect();
+    if !hosted.state.has_directory() {
+        return refresh(hosted, edge, known.topics.keys().cloned().collect(), None).await;
+    }
+    let cluster = edge.router().cluster(context).await.map_err(ledgermq_edge::request::Refused::from)?;
+    followed.retain(|topic, _| known.topics.contains_key(topic));
+    let mut changed = Vec::new();
+    for (topic, binding) in &known.topics {
+        let listed = hosted.state.catalog_topic(topic).map(|(_, listed)| listed);
+        let versions = (listed.as_ref().map(|listed| listed.version), known.version);
+        let is_gone = |group: &str| !cluster.groups.contains_key(group);
+        if followed.get(topic) == Some(&versions)
+            && !binding.streams.iter().any(|stream| is_gone(&stream.group))
+        {
+            continue;
+        }
+        let parts = listed.iter().flat_map(|listed| &listed.entry.parts).filter(|part| part.queues > 0);
+        let groups =
+            parts.filter_map(|part| Some(cluster.group_by_id(GroupId(part.group))?.name.to_string()));
+        let groups = groups.chain(binding.streams.iter().map(|stream| stream.group.clone())).collect();
+        changed.push(async move {
+            refresh(hosted, edge, vec![topic.clone()], Some(groups)).await.map(|()| (topic.clone(), versions))
+        });
+    }
+    let results = join_all(changed).await;
+    followed.extend(results.iter().flatten().cloned());
+    results.into_iter().try_for_each(|result| result.map(drop))
+}
+
+/// Gives the topics the streams of their queues in these broker groups, or in all.
+async fn refresh(
+    hosted: &HostedGroup,
+    edge: &Edge,
+    topics: Vec<String>,
+    groups: Option<Vec<String>>,
+) -> Result<(), Ended> {
+    let is_chosen =
+        |name: &str| groups.as_ref().is_none_or(|groups| groups.iter().any(|group| group == name));
+    let all =
+        edge.mqtt().describe_queues(&CallContext::internal(CALL_TIMEOUT), is_chosen, topics.clone()).await?;
+    let mut result = Ok(());
+    for topic in topics {
+        let parts = all.iter().filter(|part| part.topic == topic).cloned().collect();
         let command =
             BindTopic { topic: topic.clone(), home: hosted.name.to_string(), parts, is_refresh: true };
         if command.applied_to(&hosted.state.bindings(), hosted.now()).is_some() {
-            match bindings::set_streams(hosted, command).await {
-                Err(Ended::Refused(refused)) => {
-                    tracing::warn!(topic, %refused, "subscribers cannot read the new queues")
-                }
-                set => set?,
+            let set = bindings::set_streams(hosted, command).await;
+            if let Err(Ended::Refused(refused)) = &set {
+                tracing::warn!(topic, %refused, "subscribers cannot read the new queues");
             }
+            result = result.and(set);
         }
     }
-    Ok(())
+    result
 }

@@ -1,0 +1,151 @@
+//! The directory on the leaders (ADR 0083). The home group stores it, every broker group executes [`steps`] of its
+//! operations, and [`upkeep`] finishes what a requester left.
+
+pub(super) mod steps;
+pub(super) mod upkeep;
+
+use std::sync::Arc;
+
+use ledgermq_common::devices::STREAMS_MAX;
+use ledgermq_common::{LogIndex, features};
+use ledgermq_edge::request::{Code, Refused};
+use ledgermq_proto::admin as wire;
+use ledgermq_proto::admin::directory_operation::{Begin, Complete, Kind};
+use ledgermq_state::command::{BeginOperation, CompleteOperation, GroupList, GroupRecord, Subject};
+use ledgermq_state::{Answer, BrokerState, Command, OPEN_OPERATIONS_MAX, OpenOperation};
+
+use super::catalog;
+use super::hosted_group::{Ended, HostedGroup, unexpected};
+
+const OPERATIONS_PER_PAGE: usize = 16;
+const ERROR_CHARS_MAX: usize = 1_024;
+
+pub fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
+    matches!(operation.kind, Some(Kind::Read(_) | Kind::DescribeParts(_)))
+}
+
+pub async fn execute(
+    hosted: &HostedGroup,
+    operation: &wire::DirectoryOperation,
+) -> Result<wire::DirectoryPage, Ended> {
+    match &operation.kind {
+        Some(Kind::Read(read)) => Ok(page(&hosted.state, &read.subjects)),
+        Some(Kind::Begin(of)) => begin(hosted, of).await,
+        Some(Kind::Complete(of)) => complete(hosted, of).await,
+        Some(Kind::SetGroups(wire::GroupList { revision, groups, imported })) => {
+            let record = |wire::GroupRecord { id, name, state }| GroupRecord {
+                id,
+                name,
+                state: state.cast_unsigned(),
+            };
+            let groups = groups.iter().cloned().map(record).collect();
+            let list = GroupList { revision: *revision, groups, imported: *imported };
+            // Adding a broker group is a way out of a full disk.
+            propose(hosted, Command::SetGroups(list), true).await?;
+            Ok(page(&hosted.state, &[]))
+        }
+        Some(Kind::DescribeParts(of)) => {
+            let parts = of.names.iter().filter_map(|name| stamped_part(hosted, name)).collect();
+            Ok(wire::DirectoryPage { parts, ..wire::DirectoryPage::default() })
+        }
+        Some(Kind::Stamp(_)) => Ok(wire::DirectoryPage::default()),
+        None => {
+            Err(Refused::new(Code::NotImplemented, "this node does not know the directory operation").into())
+        }
+    }
+}
+
+fn stamped_part(hosted: &HostedGroup, name: &str) -> Option<wire::StampedPart> {
+    let stamp = hosted.state.topic(name)?.stamp;
+    let (epoch, groups) = stamp.map(|stamp| (stamp.epoch, stamp.groups.clone())).unwrap_or_default();
+    Some(wire::StampedPart { part: Some(catalog::part(hosted, name)?), epoch, groups })
+}
+
+async fn begin(hosted: &HostedGroup, begin: &Begin) -> Result<wire::DirectoryPage, Ended> {
+    let Begin { subject, version, revision, plan, frees_space } = begin.clone();
+    let subject = read_subject(subject.unwrap_or_default());
+    let command = BeginOperation { subject, version: LogIndex(version), revision, plan };
+    propose(hosted, Command::BeginOperation(command), frees_space).await?;
+    Ok(page(&hosted.state, begin.subject.as_slice()))
+}
+
+async fn complete(hosted: &HostedGroup, complete: &Complete) -> Result<wire::DirectoryPage, Ended> {
+    let command = CompleteOperation {
+        id: complete.id,
+        changes: complete.change.iter().map(catalog::read_change).collect::<Result<_, _>>()?,
+        error: complete.error.chars().take(ERROR_CHARS_MAX).collect(),
+        newest_seen: complete.newest_seen,
+    };
+    propose(hosted, Command::CompleteOperation(command), true).await?;
+    let error = hosted.state.operation_failure(complete.id).unwrap_or_default();
+    Ok(wire::DirectoryPage { error, ..page(&hosted.state, complete.subject.as_slice()) })
+}
+
+async fn propose(hosted: &HostedGroup, command: Command, uses_reserve: bool) -> Result<(), Ended> {
+    if !uses_reserve {
+        hosted.check_room_for_little()?;
+    }
+    match hosted.propose_on_full_disk(command.encode(hosted.now())).await? {
+        Answer::ConfigSet(true) => Ok(()),
+        Answer::ConfigSet(false) => {
+            let why = format!(
+                "the limit of {OPEN_OPERATIONS_MAX} unfinished changes of topics and consumer groups is reached; \
+                 retry, and run `ledgermq doctor` if this persists"
+            );
+            Err(Refused::new(Code::TooManyRequests, why).into())
+        }
+        other => Err(unexpected("a directory command", &other)),
+    }
+}
+
+/// The operations are read before the entries: one that completes in between is then seen in both, not in neither.
+fn page(state: &BrokerState, subjects: &[wire::OperationSubject]) -> wire::DirectoryPage {
+    let open: Vec<_> = match subjects {
+        [] => state.open_operations().into_iter().take(OPERATIONS_PER_PAGE).collect(),
+        _ => subjects.iter().filter_map(|of| state.open_operation(&read_subject(of.clone()))).collect(),
+    };
+    let entries = subjects.iter().filter_map(|of| state.catalog_topic(&of.topic));
+    wire::DirectoryPage {
+        is_supported: state.feature_level() >= features::DIRECTORY,
+        is_in_use: state.has_directory(),
+        groups: Some(group_list(state)),
+        entries: entries.map(|(id, topic)| catalog::write_entry(id, &topic)).collect(),
+        operations: open.into_iter().map(write_operation).collect(),
+        oldest_open: state.oldest_open_operation(),
+        queues_max: subjects.first().and_then(|of| queues_max(state, &of.topic)),
+        ..wire::DirectoryPage::default()
+    }
+}
+
+/// What the other bound topics leave of MQTT's limit. Their entries may be ahead of their streams.
+fn queues_max(state: &BrokerState, topic: &str) -> Option<u32> {
+    let bindings = Some(state.bindings()).filter(|bindings| bindings.topics.contains_key(topic))?;
+    let others = bindings.topics.iter().filter(|(name, _)| *name != topic).map(|(name, binding)| {
+        let listed =
+            state.catalog_topic(name).map(|(_, of)| of.entry.parts.iter().map(|part| part.queues).sum());
+        listed.unwrap_or(0u32).max(binding.streams.len() as u32)
+    });
+    Some((STREAMS_MAX as u32).saturating_sub(others.sum()))
+}
+
+pub fn group_list(state: &BrokerState) -> wire::GroupList {
+    let GroupList { revision, groups, imported } = GroupList::clone(&state.group_list());
+    let record = |GroupRecord { id, name, state }| wire::GroupRecord { id, name, state: state.cast_signed() };
+    wire::GroupList { revision, groups: groups.into_iter().map(record).collect(), imported }
+}
+
+fn read_subject(wire::OperationSubject { topic, consumer_group }: wire::OperationSubject) -> Subject {
+    Subject { topic, consumer_group }
+}
+
+fn write_subject(Subject { topic, consumer_group }: Subject) -> wire::OperationSubject {
+    wire::OperationSubject { topic, consumer_group }
+}
+
+fn write_operation((id, operation): (u64, Arc<OpenOperation>)) -> wire::OpenOperation {
+    wire::OpenOperation {
+        id,
+        subject: Some(write_subject(operation.subject.clone())),
+        plan: operation.plan.clone(),
+    }
+}
