@@ -1,16 +1,18 @@
 //! What the executor asks about the generations of topics with order.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{QueueId, QueueLayout, QueueOffset};
+use ledgermq_common::{GroupName, QueueId, QueueLayout, QueueOffset};
 
 use super::answer::StoredAt;
 use super::applied::Applied;
 use super::applied::generations::WINDOW_MS;
 use super::applied::transactions::HALF_KEY_SEED;
 use super::applied::window::WindowKey;
-use super::command::Fingerprint;
+use super::command::{DrainGeneration, Fingerprint, HoldMessageGroups};
 use super::machine::BrokerState;
 use super::names::{ConsumerGroupId, Generation, TopicId};
 
@@ -49,6 +51,17 @@ pub struct DrainCandidate {
     pub generation: Generation,
     pub resets: u32,
     pub layout: Arc<QueueLayout>,
+}
+
+/// A consumer group for which messages wait here behind a generation that it has not drained.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldCandidate {
+    /// Names the newest ended generation.
+    pub drain: DrainGeneration,
+    pub consumer_group: String,
+    pub topic: String,
+    /// The broker groups of the undrained generations, each with the newest one that it is part of.
+    pub groups: BTreeMap<GroupName, Generation>,
 }
 
 /// A consumer group that waits for the end of a generation.
@@ -155,6 +168,79 @@ impl BrokerState {
             });
         }
         candidates
+    }
+
+    pub fn hold_candidates(&self) -> Vec<HoldCandidate> {
+        let applied = self.applied_state();
+        let candidate = |(consumer_group, topic)| {
+            let (first, of_topic) =
+                (applied.generations.first_undrained(consumer_group, topic)?, applied.topics.get(&topic)?);
+            (0u32..).zip(&of_topic.queues).find(|(queue, range)| range.max > first.end_of(*queue))?;
+            let ended = &applied.generations.topics.get(&topic)?.ended;
+            let mut groups = BTreeMap::new();
+            for of in ended.iter().filter(|of| of.generation >= first.generation) {
+                groups.extend(of.layout.groups().iter().map(|(group, _)| (group.clone(), of.generation)));
+            }
+            let resets = applied.generations.drained.get(&(consumer_group, topic)).map_or(0, |of| of.resets);
+            Some(HoldCandidate {
+                drain: DrainGeneration {
+                    consumer_group,
+                    topic,
+                    generation: ended.last()?.generation,
+                    resets,
+                },
+                consumer_group: applied.consumer_groups.get(&consumer_group)?.name.clone(),
+                topic: of_topic.name.clone(),
+                groups,
+            })
+        };
+        undrained(&applied).filter_map(candidate).collect()
+    }
+
+    /// Whether the command would change nothing.
+    pub fn is_held(&self, command: &HoldMessageGroups) -> bool {
+        let (applied, drain) = (self.applied_state(), command.drain);
+        let held = applied.generations.held.get(&(drain.consumer_group, drain.topic));
+        held.is_some_and(|held| held.through == drain.generation && held.keys == command.held)
+    }
+
+    /// The offsets that the consumer group has not consumed up to the end of a generation, oldest generation first.
+    /// `None` if that generation has not ended here.
+    pub fn unconsumed_through(
+        &self,
+        consumer_group: &str,
+        topic: TopicId,
+        through: Generation,
+    ) -> Option<Vec<(Generation, QueueId, Range<u64>)>> {
+        let applied = self.applied_state();
+        let ended = &applied.generations.topics.get(&topic)?.ended;
+        ended.last().filter(|last| last.generation >= through)?;
+        let group = applied.consumer_group_names.get(consumer_group);
+        let subscription = group.and_then(|group| applied.subscriptions.get(&(*group, topic)));
+        let mut starts: Vec<u64> = applied.topics.get(&topic)?.queues.iter().map(|range| range.min).collect();
+        let mut found = Vec::new();
+        for of in ended.iter().take_while(|of| of.generation <= through) {
+            for ((queue, &end), start) in (0u32..).zip(&of.ends).zip(&mut starts) {
+                let open: Vec<_> = match subscription.and_then(|subscription| subscription.queues.get(&queue))
+                {
+                    Some(progress) => progress
+                        .leases
+                        .range(..end)
+                        .map(|(&at, _)| (at, at + 1))
+                        .chain(progress.unseen(end))
+                        .collect(),
+                    None => vec![(0, end)],
+                };
+                let within = open.into_iter().map(|(from, to)| from.max(*start)..to.min(end));
+                found.extend(
+                    within
+                        .filter(|range| !range.is_empty())
+                        .map(|range| (of.generation, QueueId(queue), range)),
+                );
+                *start = end.max(*start);
+            }
+        }
+        Some(found)
     }
 
     /// The groups with order that have received from the topic here and have generations of it before

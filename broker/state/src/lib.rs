@@ -147,10 +147,10 @@ pub use command::{
 pub use command::{AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchSource, RelocateQueue};
 pub use command::{
     AppendInOrder, AppendLite, CarriedRecord, CarryRecords, CloseGeneration, DrainGeneration, ExpireLite,
-    ExpireMessages, ExpiryCause, GroupAttributes, LiteAction, LiteStart, OpenGeneration, Owed,
-    PRIORITY_FACTOR_MAX, PrepareGeneration, ReleaseLog, SetFilters, SetGroupAttributes, SetLiteTopic,
-    SetTopicRetention, SyncLite, TopicRetention, encode_append_in_order, encode_carried, encode_lite,
-    encoded_append_in_order_bytes, encoded_lite_bytes,
+    ExpireMessages, ExpiryCause, GroupAttributes, HandOverSends, HoldMessageGroups, LiteAction, LiteStart,
+    OpenGeneration, Owed, PRIORITY_FACTOR_MAX, PrepareGeneration, ReleaseLog, SetFilters, SetGroupAttributes,
+    SetLiteTopic, SetTopicRetention, SyncLite, TopicRetention, encode_append_in_order, encode_carried,
+    encode_lite, encoded_append_in_order_bytes, encoded_lite_bytes,
 };
 pub use command::{
     AssignPartitions, CommitPartitionOffsets, DeletePartitionGroup, DeletePartitionOffsets,
@@ -184,7 +184,7 @@ pub use command::{JoinTopic, Roster, RosterNode};
 pub use consume_queue::{InBatch, IndexEntry, Span, SpanContent, SpanMarker};
 pub use dead_letters::{DeliveryState, EndedDelivery};
 pub use digest::StateDigest;
-pub use generation_questions::{DrainCandidate, Draining, EndedView, Growth, PlacementView};
+pub use generation_questions::{DrainCandidate, Draining, EndedView, Growth, HoldCandidate, PlacementView};
 pub use group_mode::ModePlan;
 pub use heard::LockPlan;
 pub use kafka::{FetchedOffset, MemberView, PartitionGroupView, TopicOffsets};

@@ -233,6 +233,7 @@ records! {
     Quotas
     CatalogTopic LastCatalogId PartitionGroup PartitionGroupMember PartitionOffset
     TopicReopened GroupReopened
+    HeldMessageGroups LastHandover
     Seal PendingSeal
     SessionRetention
     History HistoryEnds FollowedEpoch LastCut

@@ -35,8 +35,17 @@ pub const REPEATS_HAVE_ONE_CONTENT: FeatureLevel = FeatureLevel::new(1);
 /// The retry of an event may have another time or trace context (`broker/state/src/command/fingerprint.rs`).
 pub const EVENT_IDENTITY: FeatureLevel = FeatureLevel::new(4);
 
-/// The state records when a topic became writable again (`broker/state/src/applied/reopening.rs`).
+/// The state records when a topic was closed to sends or reopened (`broker/state/src/applied/reopening.rs`).
 pub const REOPENING_TIMES: FeatureLevel = FeatureLevel::new(4);
+
+/// A broker group records the sends that another one has taken over (`broker/state/src/applied/handovers.rs`).
+pub const SEND_HANDOVERS: FeatureLevel = FeatureLevel::new(4);
+
+/// The consumer groups of a topic get an offset in each queue that is added (`broker/state/src/applied/offsets.rs`).
+pub const OFFSETS_IN_NEW_QUEUES: FeatureLevel = FeatureLevel::new(4);
+
+/// A resized FIFO topic holds back single message groups (`broker/state/src/applied/generations.rs`).
+pub const HELD_MESSAGE_GROUPS: FeatureLevel = FeatureLevel::new(4);
 
 /// Members, queue locks and modes of consumer groups.
 pub const GROUP_COORDINATOR: FeatureLevel = FeatureLevel::new(1);

@@ -84,6 +84,12 @@ pub fn share_group(text: &str) -> Option<String> {
     Some(format!("{DEFAULT_TOPIC}-{shown}-{:016x}", xxh3_64(text.as_bytes())))
 }
 
+/// Whether the name has the form that [`share_group`] gives it.
+pub fn is_share_group(name: &str) -> bool {
+    let parts = name.strip_prefix(DEFAULT_TOPIC).and_then(|rest| rest.strip_prefix('-')?.rsplit_once('-'));
+    parts.is_some_and(|(_, hash)| hash.len() == 16 && hash.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
+
 pub fn first_level(subject: &str) -> &str {
     subject.split_once('/').map_or(subject, |(first, _)| first)
 }

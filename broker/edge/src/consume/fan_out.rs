@@ -3,8 +3,9 @@
 //! A simple consumer asks one broker group at a time, and waits there while messages lie in another. So its
 //! poll goes to every group that has the topic, and whichever has something answers.
 //!
-//! The group that was named is asked first and the next ones a moment later each, so a group that has
-//! messages is not raced. Those that lose give back at once what they were about to deliver.
+//! The groups are asked without waiting, the named one first and the next as soon as one has nothing, so a backlog is
+//! found at once. Their long polls begin a moment apart, so a group that has messages is not raced. Those that lose give
+//! back at once what they were about to deliver.
 //!
 //! | A group answers | What is done |
 //! |---|---|
@@ -31,7 +32,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use ledgermq_common::{GroupName, Term};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Consumer;
 use crate::consume::receive::OnOutage;
@@ -62,6 +64,24 @@ struct PollOf<'a> {
     may_have_executed: AtomicBool,
     /// It was asked, and has no answer.
     waits: AtomicBool,
+    /// The groups before it have nothing.
+    turn: Notify,
+}
+
+impl Polls<'_> {
+    async fn call(
+        &self,
+        poll: &PollOf<'_>,
+        request: &GroupRequest,
+        until: Instant,
+    ) -> Result<GroupResponse, CallFailed> {
+        poll.waits.store(true, Ordering::Relaxed);
+        let caller = self.consumer.router.caller();
+        let answer =
+            caller.call_noting(poll.group, self.context, request, until, &poll.may_have_executed).await;
+        poll.waits.store(matches!(answer, Err(CallFailed::NoAnswer { .. })), Ordering::Relaxed);
+        answer
+    }
 }
 
 impl Drop for Polls<'_> {
@@ -123,7 +143,12 @@ impl Consumer {
         on_outage: OnOutage,
     ) -> Result<GroupResponse, CallFailed> {
         let no = || AtomicBool::new(false);
-        let asked = groups.iter().map(|group| PollOf { group, may_have_executed: no(), waits: no() });
+        let asked = groups.iter().map(|group| PollOf {
+            group,
+            may_have_executed: no(),
+            waits: no(),
+            turn: Notify::new(),
+        });
         let asked = Polls { consumer: self, context, request, groups: asked.collect() };
         let mut begins = Instant::now();
         let poll_until = match request {
@@ -132,17 +157,40 @@ impl Consumer {
         };
         let share = poll_until.saturating_duration_since(begins) / (2 * groups.len().max(1) as u32);
         let mut polls = FuturesUnordered::new();
-        for PollOf { group, may_have_executed, waits } in &asked.groups {
+        let has_choice = poll_until > begins + AT_THE_END
+            && groups.iter().skip(1).any(|group| self.may_have_topic(group, request));
+        for (index, poll) in asked.groups.iter().enumerate() {
+            let (asked, group) = (&asked, poll.group);
             polls.push(async move {
+                if has_choice && let GroupRequest::Receive(receive) = request {
+                    if index > 0 {
+                        // A group without a leader does not pass the turn on.
+                        let _ = timeout_at(begins, poll.turn.notified()).await;
+                    }
+                    let mut answer = None;
+                    if self.may_have_topic(group, request) {
+                        let look = GroupRequest::Receive(ReceiveRequest {
+                            poll_until: Instant::now(),
+                            ..receive.clone()
+                        });
+                        answer = Some(asked.call(poll, &look, until).await);
+                    }
+                    let has_messages =
+                        matches!(&answer, Some(Ok(GroupResponse::Receive(of))) if !of.messages.is_empty());
+                    if let Some(next) = asked.groups.get(index + 1).filter(|_| !has_messages) {
+                        next.turn.notify_one();
+                    }
+                    match answer {
+                        Some(Ok(GroupResponse::Receive(received))) if received.messages.is_empty() => {}
+                        Some(answer) => return (group, answer),
+                        None => {}
+                    }
+                }
                 // A timer for a time that has come still waits for the next millisecond.
                 if Instant::now() < begins {
                     sleep_until(begins).await;
                 }
-                waits.store(true, Ordering::Relaxed);
-                let caller = self.router.caller();
-                let answer = caller.call_noting(group, context, request, until, may_have_executed).await;
-                waits.store(matches!(answer, Err(CallFailed::NoAnswer { .. })), Ordering::Relaxed);
-                (*group, answer)
+                (group, asked.call(poll, request, until).await)
             });
             begins += NEXT_GROUP_AFTER.min(share);
         }

@@ -10,6 +10,7 @@ mod quotas;
 pub mod registry_client;
 pub mod route_updates;
 pub mod send_targets;
+mod subscribers;
 mod topic_list;
 pub mod topics;
 mod users;

@@ -9,8 +9,8 @@
 //! | then, as long as first tries are remembered | the one before | the new group |
 //! | later | nobody | the new group |
 //!
-//! Since each asks the other, it does no harm that the clocks of edges differ a little. Two tries that are
-//! under way together at the moment of the change may both be stored.
+//! Since each asks the other, it does no harm that the clocks of edges differ a little. Attempts that overlap
+//! are settled by a handover (`produce::first_attempts`).
 //!
 //! A group whose route offers no write queue is only asked whether the message is a duplicate. It is chosen if all
 //! groups are closed, and its leader then gives the error. After it has reopened, the group that stood in for it is
@@ -25,10 +25,49 @@ use crate::request::TopicDescription;
 
 /// A generation that no topic has: a leader answers a repeat that names it, and stores nothing else.
 pub const REPEATS_ONLY: u32 = u32::MAX;
+/// The same, and from then on the broker group stores no attempt of the send.
+pub const HAND_OVER: u32 = u32::MAX - 1;
+/// The same, and it ends a handover.
+pub const TAKE_BACK: u32 = u32::MAX - 2;
+/// How long an attempt may be on its way after it was routed.
+const IN_FLIGHT_MS: u64 = 60_000;
 /// Longer than an edge believes that a group lacks a topic.
 const KNOWN_AFTER_MS: u64 = 5_000;
 /// Longer than an edge believes that a group is still closed.
 const REOPENING_KNOWN_AFTER_MS: u64 = 60_000;
+
+/// Whether a send with this generation only asks for duplicates.
+pub const fn is_question(generation: u32) -> bool {
+    generation >= TAKE_BACK
+}
+
+/// What the last change of a topic in one broker group means for retries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Routing {
+    Settled,
+    /// An earlier attempt may be stored in another broker group.
+    Changed,
+    /// It may also be still on its way there.
+    Changing,
+}
+
+impl Routing {
+    pub(crate) fn of(topic: &TopicDescription, now: UnixMillis) -> Self {
+        let joined = has_joined(topic).then(|| topic.created.get().saturating_add(KNOWN_AFTER_MS));
+        let reopened =
+            (topic.reopened.get() > 0).then(|| topic.reopened.get().saturating_add(REOPENING_KNOWN_AFTER_MS));
+        match joined.max(reopened).map(|known| now.get().saturating_sub(known)) {
+            Some(ms) if ms <= IN_FLIGHT_MS => Self::Changing,
+            Some(ms) if ms <= MESSAGE_ID_WINDOW_MS => Self::Changed,
+            _ => Self::Settled,
+        }
+    }
+}
+
+/// A topic without order has a placement only in a group that joined it.
+fn has_joined(topic: &TopicDescription) -> bool {
+    topic.placement.is_some() && topic.message_type != MessageType::Fifo
+}
 
 /// Where a message goes.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,10 +101,7 @@ impl Choice {
             self.closed.push(group.clone());
             return false;
         }
-        // A topic without order has a placement only in a group that joined it.
-        let joined = topics
-            .iter()
-            .filter(|topic| topic.placement.is_some() && topic.message_type != MessageType::Fifo);
+        let joined = topics.iter().filter(|topic| has_joined(topic));
         let joined_ms_ago =
             joined.map(|topic| now.saturating_ms_since(topic.created)).min().unwrap_or(u64::MAX);
         if self.chosen.is_none() && joined_ms_ago >= KNOWN_AFTER_MS {
@@ -73,11 +109,7 @@ impl Choice {
         } else {
             self.asked_first.push(group.clone());
         }
-        let has_just_reopened = topics.iter().any(|topic| {
-            topic.reopened.get() > 0
-                && now.saturating_ms_since(topic.reopened) <= REOPENING_KNOWN_AFTER_MS + MESSAGE_ID_WINDOW_MS
-        });
-        joined_ms_ago > KNOWN_AFTER_MS + MESSAGE_ID_WINDOW_MS && !has_just_reopened
+        topics.iter().all(|topic| Routing::of(topic, now) == Routing::Settled)
     }
 
     /// `None` if it was shown no group.

@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
-use crate::metadata::send_targets::{Carriers, Choice, REPEATS_ONLY};
+use crate::metadata::send_targets::{Carriers, Choice};
 use crate::metadata::topics::{HostedTopic, order_for, placed_by};
 use crate::policy::admission::Admitted;
 use crate::produce::order::{self, MOVED_PAUSE, Place};
@@ -94,7 +94,7 @@ impl Producer {
         let wanted = self.wanted_group(context, broker_group).await?;
         let mut batch = Batch::new(messages, wanted);
         let mut ordered = self.ordered_topics(context, &batch).await?;
-        let mut has_keys_placed = false;
+        let (mut has_keys_placed, mut was_moved) = (false, false);
         loop {
             let placed = batch.placed(&ordered)?;
             for former in batch.formers(&placed) {
@@ -104,8 +104,8 @@ impl Producer {
                 }
             }
             let target = batch.target(&placed)?;
-            let Carriers { asked_first, chosen, is_keyed } =
-                self.group_with_all(context, &batch, target.clone()).await?;
+            let carriers = self.group_with_all(context, &batch, target.clone()).await?;
+            let (chosen, is_keyed) = (carriers.chosen.clone(), carriers.is_keyed);
             if is_keyed && !std::mem::replace(&mut has_keys_placed, true) {
                 let messages = Arc::make_mut(&mut batch.messages);
                 batch.wanted =
@@ -115,11 +115,15 @@ impl Producer {
             if is_keyed {
                 Box::pin(self.check_tombstones_of_batch(context, &chosen, &batch.messages)).await?;
             }
-            let mut attempts: Vec<Attempt> =
-                asked_first.iter().map(|group| batch.attempt(group, &[])).collect();
-            for topic in attempts.iter_mut().flat_map(|attempt| &mut attempt.topics) {
-                topic.generation = REPEATS_ONLY;
+            let mut attempts = Vec::new();
+            for (group, generation) in
+                Box::pin(self.questions(context, &batch.topics, &carriers, was_moved)).await?
+            {
+                let mut attempt = batch.attempt(&group, &[]);
+                attempt.topics.iter_mut().for_each(|topic| topic.generation = generation);
+                attempts.push(attempt);
             }
+            Box::pin(self.announce_batch(context, &chosen, &batch.messages, true)).await;
             attempts.push(batch.attempt(&chosen, &placed));
             for attempt in attempts {
                 let context = &placed_by(context, &attempt.group, ordered.values().flatten());
@@ -136,6 +140,8 @@ impl Producer {
             // A topic may have become compacted.
             batch.topics.iter().for_each(|topic| self.metadata.forget_topic(&chosen, topic));
             has_keys_placed = false;
+            // Generations settle the attempts of messages with order.
+            was_moved = placed.len() < batch.messages.len();
             for (topic, hosted) in &mut ordered {
                 *hosted = self.metadata.ask_every(context, topic, hosted).await?;
             }

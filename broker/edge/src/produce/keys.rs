@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use ledgermq_common::message::{Message, MessageProperties};
 use ledgermq_common::{GroupName, TopicName};
 use ledgermq_records::names::BINARY_KEY;
@@ -13,8 +14,13 @@ use ledgermq_records::record_key;
 
 use super::Producer;
 use crate::metadata::catalog::PartitionedTopic;
+use crate::metadata::send_targets::Carriers;
+use crate::metadata::topics::placed_by;
 use crate::policy::admission::Admitted;
 use crate::request::{CallContext, Code, Refused, Stored};
+
+/// Messages of one request whose first attempts are looked for at the same time.
+const LOOKUPS_MAX: usize = 64;
 
 impl Producer {
     /// Sends to a compacted topic. The messages for one broker group are stored together or not at all.
@@ -25,20 +31,56 @@ impl Producer {
         topic: &TopicName,
         messages: &[Message],
     ) -> Result<Vec<Stored>, Refused> {
-        let partitioned = self.metadata.partitioned_topic(context, topic).await?;
-        let mut parts: BTreeMap<&GroupName, (Vec<usize>, Vec<Message>)> = BTreeMap::new();
-        for (index, mut message) in messages.iter().cloned().enumerate() {
-            let (indexes, part) = parts.entry(place(&partitioned, &mut message)?).or_default();
-            indexes.push(index);
-            part.push(message);
+        let (mut results, mut was_moved) = (BTreeMap::new(), false);
+        while results.len() < messages.len() {
+            let hosted = self.metadata.locate_every(context, topic).await?;
+            let mut partitioned = self.metadata.partitioned_topic(context, topic).await?;
+            // The leader checks the epoch of `hosted`, so the partitions must not be older.
+            if partitioned.partition_count() < hosted.iter().map(|of| of.description.queues).sum() {
+                partitioned = self.metadata.current_partitioned_topic(context, topic).await?;
+            }
+            let mut parts: BTreeMap<&GroupName, Vec<(usize, Message)>> = BTreeMap::new();
+            for (index, message) in
+                messages.iter().enumerate().filter(|(index, _)| !results.contains_key(index))
+            {
+                let mut message = message.clone();
+                parts.entry(place(&partitioned, &mut message)?).or_default().push((index, message));
+            }
+            for (group, mut part) in parts {
+                let carriers = Carriers { asked_first: Vec::new(), chosen: group.clone(), is_keyed: true };
+                let questions =
+                    self.questions(context, std::slice::from_ref(topic), &carriers, was_moved).await?;
+                // One by one, because other queue counts have divided the first attempt differently.
+                let asked = if questions.is_empty() { &[] } else { part.as_slice() };
+                for chunk in asked.chunks(LOOKUPS_MAX) {
+                    let lookups: Vec<_> = chunk
+                        .iter()
+                        .map(|(_, message)| {
+                            self.first_attempt(context, &questions, Arc::new(vec![message.clone()]))
+                        })
+                        .collect();
+                    let found = try_join_all(lookups).await?;
+                    results.extend(
+                        chunk
+                            .iter()
+                            .zip(found)
+                            .filter_map(|((index, _), found)| Some((*index, found?.pop()?))),
+                    );
+                }
+                part.retain(|(index, _)| !results.contains_key(index));
+                if part.is_empty() {
+                    continue;
+                }
+                let (indexes, part): (Vec<_>, Vec<_>) = part.into_iter().unzip();
+                let placed = placed_by(context, group, &hosted);
+                match self.send_to(&placed, &[admitted], group, topic, &Arc::new(part), 0).await? {
+                    Some(stored) => results.extend(indexes.into_iter().zip(stored)),
+                    None => self.after_move(context, group, topic).await?,
+                }
+            }
+            was_moved = true;
         }
-        let mut results = Vec::with_capacity(messages.len());
-        for (group, (indexes, part)) in parts {
-            let stored = self.send_unplaced(context, admitted, group, topic, &Arc::new(part)).await?;
-            results.extend(indexes.into_iter().zip(stored));
-        }
-        results.sort_unstable_by_key(|(index, _)| *index);
-        Ok(results.into_iter().map(|(_, stored)| stored).collect())
+        Ok(results.into_values().collect())
     }
 
     /// Gives the messages of compacted topics their queues, and returns their broker group. A batch has only one.

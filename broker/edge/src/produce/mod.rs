@@ -4,12 +4,14 @@
 //! message group or lite topic (`order`), or its key ([`keys`]).
 
 pub mod batch;
+mod first_attempts;
 pub mod joining;
 pub mod keys;
 mod order;
 mod recall;
 pub mod record_batches;
 mod regrouped_retries;
+mod retained;
 mod send;
 mod tombstones;
 mod transactions;

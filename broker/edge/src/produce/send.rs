@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use ledgermq_common::devices::is_marked_retained;
 use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::{GroupName, TopicName, features};
 
 use super::Producer;
-use crate::metadata::send_targets::REPEATS_ONLY;
+use crate::metadata::send_targets::{Carriers, is_question};
 use crate::policy::admission::Admitted;
 use crate::produce::record_batches::packing;
 use crate::request::validate::{self, Invalid};
@@ -47,41 +48,47 @@ impl Producer {
                 if accepted == MessageType::Transaction {
                     self.clients.sessions.record_half_message(&context.client_id, &topic);
                 }
-                for group in &carriers.asked_first {
-                    if let Some(stored) =
-                        self.send_to(context, &[admitted], group, &topic, messages, REPEATS_ONLY).await?
-                    {
-                        admitted.stored();
-                        return Ok(stored);
-                    }
-                }
-                let group = &carriers.chosen;
-                match self.send_to(context, &[admitted], group, &topic, messages, 0).await? {
-                    Some(stored) => stored,
-                    // The topic has become compacted.
-                    None if accepted == MessageType::Normal => {
-                        self.metadata.forget_topic(group, &topic);
-                        Box::pin(self.send_by_key(context, admitted, &topic, messages)).await?
-                    }
-                    None => return Err(CallFailed::WrongAnswer { group: group.clone() }.into()),
-                }
+                self.send_by_id(context, admitted, &topic, messages, carriers).await?
             }
         };
         admitted.stored();
         Ok(stored)
     }
 
-    /// To a topic whose queues do not depend on a generation.
-    pub(crate) async fn send_unplaced(
+    async fn send_by_id(
         &self,
         context: &CallContext,
         admitted: &Admitted,
-        group: &GroupName,
         topic: &TopicName,
         messages: &Arc<Vec<Message>>,
+        mut carriers: Carriers,
     ) -> Result<Vec<Stored>, Refused> {
-        let stored = self.send_to(context, &[admitted], group, topic, messages, 0).await?;
-        stored.ok_or_else(|| CallFailed::WrongAnswer { group: group.clone() }.into())
+        let mut was_moved = false;
+        loop {
+            if was_moved || !carriers.asked_first.is_empty() {
+                let questions =
+                    Box::pin(self.questions(context, std::slice::from_ref(topic), &carriers, was_moved))
+                        .await?;
+                if let Some(stored) =
+                    Box::pin(self.first_attempt(context, &questions, Arc::clone(messages))).await?
+                {
+                    return Ok(stored);
+                }
+            }
+            let group = &carriers.chosen;
+            if messages.len() > 1 {
+                Box::pin(self.announce_batch(context, group, messages, false)).await;
+            }
+            if let Some(stored) = self.send_to(context, &[admitted], group, topic, messages, 0).await? {
+                return Ok(stored);
+            }
+            Box::pin(self.after_move(context, group, topic)).await?;
+            (carriers, was_moved) =
+                (Box::pin(self.metadata.carrier(context, topic, &messages[0].id)).await?.0, true);
+            if carriers.is_keyed && messages[0].queue.is_none() {
+                return Box::pin(self.send_by_key(context, admitted, topic, messages)).await;
+            }
+        }
     }
 
     /// Checks the rules that hold for every protocol. The feature level is checked here as well as on the leader,
@@ -114,8 +121,24 @@ impl Producer {
         messages: &Arc<Vec<Message>>,
         generation: u32,
     ) -> Result<Option<Vec<Stored>>, Refused> {
+        if !is_question(generation) && messages.iter().any(|message| is_marked_retained(&message.properties))
+        {
+            return Box::pin(self.send_retained(context, admitted, group, topic, messages, generation)).await;
+        }
+        self.store_in(context, admitted, group, topic, messages, generation).await
+    }
+
+    pub(super) async fn store_in(
+        &self,
+        context: &CallContext,
+        admitted: &[&Admitted],
+        group: &GroupName,
+        topic: &TopicName,
+        messages: &Arc<Vec<Message>>,
+        generation: u32,
+    ) -> Result<Option<Vec<Stored>>, Refused> {
         self.check_storable(context, group, messages).await?;
-        if generation != REPEATS_ONLY && messages.iter().any(is_tombstone) {
+        if !is_question(generation) && messages.iter().any(is_tombstone) {
             Box::pin(self.copy_tombstones(context, group, messages)).await?;
         }
         let is_joined = admitted.len() > 1;

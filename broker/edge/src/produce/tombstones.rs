@@ -39,6 +39,8 @@ impl Producer {
         group: &GroupName,
         messages: &[Message],
     ) -> Result<(), Refused> {
+        // An epoch is that of the part in `group`.
+        let context = &CallContext { condition: None, ..context.clone() };
         let mut is_checked = false;
         for chunk in messages.chunks(LOOKUPS_MAX) {
             let copies = self.copies_for(context, group, chunk).await?;

@@ -14,7 +14,7 @@
 //!
 //! Draining is each broker group's own: its leader looks for consumer groups that have consumed its
 //! share of a generation, asks the leaders of the generation's other broker groups, and when all say so
-//! proposes the entry that lets the group go on here.
+//! proposes the entry that lets the group go on here. Until then, [`undrained`] releases single message groups.
 //!
 //! | Failure | Consequence |
 //! |---|---|
@@ -22,11 +22,13 @@
 //! | the leader of the home is an old one | what it proposes at home fails; what it asks of others was decided by the log and may be repeated |
 //! | the topic is gone in a broker group | the growth waits, and ends with the topic at home |
 
+pub(super) mod undrained;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join as join_two, join_all, try_join_all};
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::{GroupName, QueueLayout, TopicName};
 use ledgermq_edge::Edge;
@@ -60,12 +62,16 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Drives growths and drains while this node leads.
 pub async fn grow_topics(hosted: Weak<HostedGroup>, edge: Edge) {
+    join_two(drive_and_drain(&hosted, &edge), undrained::release_message_groups(&hosted, &edge)).await;
+}
+
+async fn drive_and_drain(hosted: &Weak<HostedGroup>, edge: &Edge) {
     let Some(news) = hosted.upgrade().map(|hosted| Arc::clone(&hosted.growth_began)) else { return };
     let mut asked = Asked::new();
     loop {
         let Some(hosted) = hosted.upgrade() else { return };
         let next_entry = hosted.group.next_entry();
-        let has_work = hosted.leads() && look(&hosted, &edge, &mut asked).await;
+        let has_work = hosted.leads() && look(&hosted, edge, &mut asked).await;
         drop(hosted);
         let pause = async {
             tokio::time::sleep(LOOK_AGAIN).await;

@@ -85,7 +85,10 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::ListQuotas(_)
         | Operation::PreviewReset(_) => true,
         // These ask for the barrier themselves.
-        Operation::AskDrained(_) | Operation::TraceMessage(_) | Operation::ReadUsers(_) => false,
+        Operation::AskDrained(_)
+        | Operation::ListUndrained(_)
+        | Operation::TraceMessage(_)
+        | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
         Operation::Directory(of) => super::directory::is_read_only(of),
@@ -208,6 +211,9 @@ pub async fn execute(
         Operation::DescribeGrowth(request) => Answered::Growth(growth::describe(hosted, &request.topic)?),
         Operation::GrowthStep(request) => Answered::Growth(growth::step(hosted, request).await?),
         Operation::AskDrained(request) => Answered::Drained(growth::has_drained(hosted, request).await?),
+        Operation::ListUndrained(request) => {
+            Answered::Undrained(growth::undrained::list(hosted, request).await?)
+        }
         Operation::SetTopicQueues(request) => {
             Answered::TopicQueues(growth::set_queues(hosted, request).await?)
         }

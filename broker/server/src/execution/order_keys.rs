@@ -5,8 +5,12 @@
 
 use hashbrown::HashMap;
 use ledgermq_common::{QueueId, QueueOffset};
-use ledgermq_state::{OrderKey, TopicId};
+use ledgermq_edge::request::Refused;
+use ledgermq_state::{IndexEntry, OrderKey, TopicId};
 use parking_lot::Mutex;
+
+use super::hosted_group::HostedGroup;
+use super::records::{open_batch, read_record};
 
 const BLOCK_KEYS: u64 = 256;
 /// 16 MiB of keys; beyond that all is forgotten and read again.
@@ -43,6 +47,27 @@ impl OrderKeys {
         }
         Some(key)
     }
+}
+
+/// The order key of a message; `None` if its record is gone.
+pub(super) fn read(
+    hosted: &HostedGroup,
+    topic: TopicId,
+    queue: QueueId,
+    offset: QueueOffset,
+    entry: IndexEntry,
+) -> Result<Option<OrderKey>, Refused> {
+    let mut unreadable = None;
+    let key = hosted.order_keys.get(topic, queue, offset, || {
+        let key = match entry.in_batch {
+            Some(at) => open_batch(hosted, entry.physical, entry.record_bytes)
+                .map(|batch| batch?.order_key(at.position)),
+            None => read_record(hosted, entry)
+                .map(|stored| Some(OrderKey::of(stored?.properties.message_group.as_deref()))),
+        };
+        key.map_err(|error| unreadable = Some(error)).ok()?
+    });
+    unreadable.map_or(Ok(key), Err)
 }
 
 #[cfg(test)]

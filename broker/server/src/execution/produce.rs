@@ -12,6 +12,7 @@
 //! | topic not writable | FORBIDDEN |
 //! | another generation of the queues of a topic with order is served, or the edge only asks for repeats | a repeat gets its first answer; any other is moved, nothing is stored |
 //! | the topic is compacted, and the edge has not chosen the queue by the key because it does not know that yet | the same |
+//! | another broker group has [taken the send over](handover) | the same |
 //! | as many bytes as may be are being appended | waits its turn ([`append_room`]); TOO_MANY_REQUESTS if that takes too long |
 //! | the disk is nearly full | a repeat gets its first answer; any other TOO_MANY_REQUESTS ([`disk_room`]) |
 //! | a quota is exceeded | paced or TOO_MANY_REQUESTS ([`ledgermq_edge::policy::quotas`]); a repeat gets its first answer |
@@ -30,6 +31,7 @@
 //! | with priorities | the priority, at most the last queue |
 //! | any other | the next in turn, one for all messages of a request unless a front has joined them |
 
+mod handover;
 mod quota;
 
 use std::collections::BTreeMap;
@@ -42,7 +44,7 @@ use ledgermq_common::limits::COMMAND_BYTES_MAX;
 use ledgermq_common::message::{BodyEncoding, Message};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{QueueId, TopicName, features};
-use ledgermq_edge::metadata::send_targets::REPEATS_ONLY;
+use ledgermq_edge::metadata::send_targets::is_question;
 use ledgermq_edge::policy::quotas::Admission;
 use ledgermq_edge::produce::record_batches::packing;
 use ledgermq_edge::request::{
@@ -106,13 +108,19 @@ pub async fn send(
     let with_tombstones = tombstones_of(&send.messages, |_| topic.config.is_compacted());
     let with_tombstones = with_tombstones.map(|messages| SendRequest { messages, ..send.clone() });
     let send = with_tombstones.as_ref().unwrap_or(send);
+    if is_question(send.generation) {
+        Box::pin(handover::before_send(hosted, &topic, send)).await?;
+    }
     if send.messages.len() >= packing::MESSAGES_MIN
         && let Some(response) = Box::pin(send_packed(hosted, context, &topic, send)).await?
     {
         return Ok(response);
     }
     // A producer that chooses its queue knows nothing of generations.
-    let served = topic.placement.as_ref().filter(|_| send.messages.iter().all(has_chosen_queue));
+    let served = topic
+        .placement
+        .as_ref()
+        .filter(|_| !is_question(send.generation) && send.messages.iter().all(has_chosen_queue));
     let generation = served.map_or(send.generation, |placement| placement.generation.get());
     let target = Target::new(hosted, topic, generation);
     let sent: Vec<Sent<'_>> = send.messages.iter().map(|message| Sent { message, target: &target }).collect();
@@ -124,7 +132,7 @@ pub async fn send(
         return Ok(answer);
     }
     // Apply gives a delayed or half message that it remembers its first answer.
-    if send.generation == REPEATS_ONLY && !sent.iter().all(|sent| sent.is_remembered(hosted)) {
+    if is_question(send.generation) && !sent.iter().all(|sent| sent.is_remembered(hosted)) {
         return Ok(GroupResponse::Moved);
     }
     let entry = Entry::of_topic(hosted, &target, &sent, send.is_joined)?;
@@ -215,6 +223,9 @@ pub async fn store_batch(
         sent.push(Sent { message, target });
         check_topic(&message.topic, &target.topic, &sent[sent.len() - 1..])?;
     }
+    if let Some(asked) = batch.topics.first().filter(|of| is_question(of.generation)) {
+        handover::before_batch(hosted, asked.generation, &sent).await?;
+    }
     if let Some(answer) = answered_before(hosted, &sent, true)? {
         return Ok(answer);
     }
@@ -238,7 +249,7 @@ impl Target {
             None => self.generation == Generation(0),
             Some(placement) => placement.generation == self.generation && !placement.is_closed,
         };
-        self.generation.get() == REPEATS_ONLY
+        is_question(self.generation.get())
             || (self.topic.settings.message_type == MessageType::Fifo && !serves)
     }
 }
@@ -425,7 +436,7 @@ fn stored_type(topic: &TopicView, sent: &[Sent<'_>]) -> MessageType {
 
 fn check_topic(name: &TopicName, topic: &TopicView, sent: &[Sent<'_>]) -> Result<(), Refused> {
     validate::message_type_fits(name, stored_type(topic, sent), sent.iter().map(|sent| sent.message))?;
-    let mut to_store = sent.iter().filter(|sent| sent.target.generation.get() != REPEATS_ONLY);
+    let mut to_store = sent.iter().filter(|sent| !is_question(sent.target.generation.get()));
     let is_compacted = topic.config.is_compacted();
     to_store.try_for_each(|sent| {
         if is_compacted {
@@ -458,7 +469,7 @@ fn answered_before(
     sent: &[Sent<'_>],
     is_batch: bool,
 ) -> Result<Option<GroupResponse>, Refused> {
-    let is_question = sent.iter().all(|sent| sent.target.generation.get() == REPEATS_ONLY);
+    let is_question = sent.iter().all(|sent| is_question(sent.target.generation.get()));
     let full = hosted.check_room_for_messages().err().filter(|_| !is_question);
     if full.is_none() && !sent.iter().any(Sent::is_moved) {
         return Ok(None);

@@ -326,6 +326,13 @@ impl Subscriptions {
         held.filter_map(|held| held.members.get(&client)).map(|member| member.client_id.clone()).next()
     }
 
+    /// Whether a client receives from the topic for the group.
+    pub fn has_members(&self, consumer_group: ConsumerGroupId, topic: TopicId) -> bool {
+        let reign = self.reign.lock();
+        let held = reign.known.get(&(consumer_group, topic)).into_iter().flat_map(|of| of.filters.values());
+        held.flat_map(|held| held.members.values()).any(|member| !member.is_over())
+    }
+
     /// Some of the clients that receive for a group.
     pub fn members_of(&self, consumer_group: ConsumerGroupId) -> BTreeSet<String> {
         let reign = self.reign.lock();

@@ -135,28 +135,28 @@ async fn what_comes_after_a_growth_waits_for_what_was_before_in_every_broker_gro
         places(&show(&cluster).await).iter().filter(|(place, _)| place.1 >= 3).map(|(_, max)| max).sum();
     assert!((1..=16).contains::<u64>(&used), "the new queues are used: {used}");
 
-    // All of `g` is consumed and one message of `h` is not: nobody goes on.
-    let mut held = None;
-    for broker in ["g", "h"] {
-        // As push consumers do, which poll each broker group by itself.
-        let one = Receive { broker: broker.to_owned(), batch: 32, auto_renew: true, ..short() };
-        loop {
-            let (_, messages) = client.receive("steps", "workers", one.clone()).await;
-            if messages.is_empty() {
-                break;
-            }
-            for message in messages {
-                assert_eq!(number_of(&message), 0, "{} comes before what was", id(&message));
-                seen.insert(group_of(&message).to_owned());
-                if broker == "h" && held.is_none() {
+    // One message of `h` is not consumed: its message group waits, and all others go on.
+    let (mut held, mut next, began) = (None, BTreeSet::new(), Instant::now());
+    while next.len() < 15 {
+        assert!(began.elapsed() < PATIENCE, "only {next:?} went on");
+        for broker in ["g", "h"] {
+            // As push consumers do, which poll each broker group by itself.
+            let one = Receive { broker: broker.to_owned(), batch: 32, auto_renew: true, ..short() };
+            for message in client.receive("steps", "workers", one).await.1 {
+                let group = group_of(&message).to_owned();
+                if number_of(&message) == 1 {
+                    assert!(seen.contains(&group), "{} comes before what was", id(&message));
+                    next.insert(group);
+                } else if broker == "h" && held.is_none() {
                     held = Some(message);
+                    continue;
                 } else {
-                    assert_eq!(client.ack("steps", "workers", &message).await, Code::Ok);
+                    seen.insert(group);
                 }
+                assert_eq!(client.ack("steps", "workers", &message).await, Code::Ok);
             }
         }
     }
-    assert_eq!(seen.len(), 16);
     let held = held.expect("a message in h");
     assert_eq!(take_all(&client).await.len(), 0);
     let shown = show(&cluster).await;
@@ -172,7 +172,6 @@ async fn what_comes_after_a_growth_waits_for_what_was_before_in_every_broker_gro
 
     assert_eq!(client.ack("steps", "workers", &held).await, Code::Ok);
     let began = Instant::now();
-    let mut next = BTreeSet::new();
     while next.len() < 16 && began.elapsed() < PATIENCE {
         for message in take_all(&client).await {
             assert_eq!(number_of(&message), 1);
@@ -180,6 +179,9 @@ async fn what_comes_after_a_growth_waits_for_what_was_before_in_every_broker_gro
         }
     }
     assert_eq!(next.len(), 16);
+    while !show(&cluster).await.draining.is_empty() && began.elapsed() < PATIENCE {
+        assert_eq!(take_all(&client).await.len(), 0);
+    }
     let topics =
         admin(&cluster, 0).await.list_topics(ListTopicsRequest {}).await.expect("listed").into_inner();
     let listed = topics.topics.iter().find(|topic| topic.name == "steps").expect("steps");
@@ -193,13 +195,14 @@ async fn what_comes_after_a_growth_waits_for_what_was_before_in_every_broker_gro
         to: Some(reset_offsets_request::To::Beginning(true)),
     };
     admin(&cluster, 0).await.reset_offsets(reset).await.expect("reset");
-    let mut numbers = Vec::new();
+    let mut numbers = BTreeMap::<String, Vec<u32>>::new();
     let began = Instant::now();
-    while numbers.len() < 32 && began.elapsed() < PATIENCE {
-        numbers.extend(take_all(&client).await.iter().map(number_of));
+    while numbers.values().flatten().count() < 32 && began.elapsed() < PATIENCE {
+        for message in take_all(&client).await {
+            numbers.entry(group_of(&message).to_owned()).or_default().push(number_of(&message));
+        }
     }
-    assert_eq!(numbers.iter().filter(|number| **number == 0).count(), 16);
-    assert!(numbers.is_sorted(), "{numbers:?}");
+    assert_eq!(Vec::from_iter(numbers.into_values()), [[0, 1]; 16]);
     stop(cluster).await;
 }
 

@@ -95,6 +95,9 @@ impl Applied {
         if self.feature_level() < command.feature_level() {
             return Answer::Refused(Refusal::Malformed);
         }
+        if self.has_handed_over(&command) {
+            return Answer::Refused(Refusal::GenerationEnded);
+        }
         let result = match command {
             Command::AppendMessages(command) => self.append_unordered(&command, payload_at, effects),
             Command::CreateTopic(command) => self.create_topic(command),
@@ -171,6 +174,8 @@ impl Applied {
             Command::CloseGeneration(command) => self.close_generation(command),
             Command::OpenGeneration(command) => self.open_generation(command),
             Command::DrainGeneration(command) => self.drain_generation(command, effects),
+            Command::HoldMessageGroups(command) => Ok(self.hold_message_groups(command, effects)),
+            Command::HandOverSends(command) => Ok(self.hand_over_sends(&command)),
             Command::AppendInOrder(command) => self.append_in_order(&command, payload_at, effects),
             Command::StoreBatch(command) => self.store_batch(&command, payload_at, effects),
             Command::AppendBatches(command) => Ok(self.append_batches(&command, effects)),
@@ -401,8 +406,13 @@ impl Applied {
         {
             return Err(Refusal::QueuesOfOrderedTopic);
         }
+        let added = topic.settings.queues..command.settings.queues;
         topic.settings = command.settings;
         topic.queues.resize(command.settings.queues as usize, QueueRange::default());
+        if !added.is_empty() {
+            self.note_growth(id);
+            self.start_offsets_in(id, added);
+        }
         if !command.settings.message_type.may_mix(self.feature_level()) {
             self.mark_mixed(id, false);
         }

@@ -6,13 +6,15 @@
 //! | prepare | the queues of the next generation exist, empty |
 //! | close | the present generation has an end in every queue; no send is stored until the next opens |
 //! | open | sends placed by the next generation are stored |
+//! | hold | one consumer group may receive what lies behind the ends, except for the listed message groups |
 //! | drain | one consumer group may receive what lies behind the ends of one generation |
 //!
 //! Invariants, kept here whatever a driver proposes:
 //! - a message is stored under the generation it was placed by, or not at all; one that is in the
 //!   message-id window gets its first answer under any generation;
 //! - the ends of a generation never change, and those of a later one are not before them;
-//! - a consumer group with order gets nothing behind the ends of a generation it has not drained;
+//! - a consumer group with order gets nothing behind the ends of a generation it has not drained, unless a hold
+//!   says that it has consumed all earlier messages of that message group;
 //! - every step may be proposed again, late or twice, and then does nothing.
 //!
 //! A topic that never grew has no record: it is in generation 0, all of whose queues count. A topic without
@@ -23,7 +25,7 @@
 //! | a step out of its order | refused |
 //! | a step of a generation that was opened before | answered as done |
 //! | another layout for the generation under preparation | refused: the first one is what all broker groups get |
-//! | a drain asked before a reset of the consumer group | not recorded: the answers are older than the reset |
+//! | a drain or hold asked before a reset of the consumer group | not recorded: the answers are older than the reset |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,12 +40,12 @@ use super::{Applied, QueueRange, Subscription};
 use crate::answer::{Answer, Refusal};
 use crate::command::wire::{FieldReader, MalformedField};
 use crate::command::{
-    AppendInOrder, AppendMessages, CloseGeneration, DrainGeneration, JoinTopic, OpenGeneration,
-    PrepareGeneration,
+    AppendInOrder, AppendMessages, CloseGeneration, DrainGeneration, HoldMessageGroups, JoinTopic,
+    OpenGeneration, PrepareGeneration,
 };
 use crate::defects::{self, Defect};
 use crate::encoded::{Encoded, encoded_fields};
-use crate::names::{ConsumerGroupId, Generation, MessageType, TopicId};
+use crate::names::{ConsumerGroupId, Generation, MessageType, OrderKey, TopicId};
 use crate::records::{RecordKey, in_map};
 
 /// Ended generations of one topic that are kept: each has an end for every queue.
@@ -84,17 +86,28 @@ pub(crate) struct Drained {
     pub(crate) resets: u32,
 }
 
+/// The message groups that a consumer group has not consumed up to the end of a generation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Held {
+    pub(crate) through: Generation,
+    /// The oldest generation in which each has an unconsumed message.
+    pub(crate) keys: BTreeMap<OrderKey, Generation>,
+}
+
 /// The generations of all topics, and how far each consumer group has drained them.
 #[derive(Debug, Default)]
 pub(crate) struct AllGenerations {
     pub(crate) topics: BTreeMap<TopicId, Generations>,
     pub(crate) drained: BTreeMap<(ConsumerGroupId, TopicId), Drained>,
+    pub(crate) held: BTreeMap<(ConsumerGroupId, TopicId), Arc<Held>>,
+    pub(crate) last_handover: UnixMillis,
 }
 
 encoded_fields!(Generations { current, layout, next, ended });
 encoded_fields!(NextGeneration { generation, layout, is_closed });
 encoded_fields!(EndedGeneration { generation, layout, ended_at, ends });
 encoded_fields!(Drained { below, resets });
+encoded_fields!(Held { through, keys });
 
 /// Whether there is one, u8, and then that.
 impl Encoded for Option<NextGeneration> {
@@ -112,6 +125,7 @@ impl Encoded for Option<NextGeneration> {
 
 in_map! { Generations: b"n\x01", TopicId => Generations, generations.topics }
 in_map! { Drained: b"n\x02", (ConsumerGroupId, TopicId) => Drained, generations.drained }
+in_map! { HeldMessageGroups: b"n\x03", (ConsumerGroupId, TopicId) => Arc<Held>, generations.held }
 
 impl Generations {
     /// The generation by which sends are stored now; `None` between a close and its open.
@@ -139,12 +153,21 @@ impl AllGenerations {
         ended.iter().find(|ended| ended.generation >= below)
     }
 
-    /// What a group with order may receive of each queue now.
-    pub(crate) fn served(&self, group: ConsumerGroupId, topic: TopicId) -> Served<'_> {
-        if defects::is_active(Defect::GrowthWithoutDrain) {
-            return Served(None);
-        }
-        Served(self.first_undrained(group, topic))
+    /// What a group with order may receive of a queue now.
+    pub(crate) fn served(&self, group: ConsumerGroupId, topic: TopicId, queue: u32) -> Served {
+        let undrained =
+            self.first_undrained(group, topic).filter(|_| !defects::is_active(Defect::GrowthWithoutDrain));
+        let Some(undrained) = undrained else { return Served::default() };
+        let Some(held) = self.held.get(&(group, topic)) else {
+            return Served { end: Some(undrained.end_of(queue)), ..Served::default() };
+        };
+        let ended = self.topics.get(&topic).into_iter().flat_map(|of| &of.ended);
+        let ends: Vec<_> = ended
+            .filter(|of| of.generation >= undrained.generation)
+            .map(|of| (of.generation, of.end_of(queue)))
+            .collect();
+        let end = ends.iter().find(|(generation, _)| *generation > held.through).map(|(_, end)| *end);
+        Served { end, held: Some(Arc::clone(held)), ends }
     }
 
     /// Only in a broken build: what an ended generation stored is not found again.
@@ -158,18 +181,28 @@ impl AllGenerations {
     }
 }
 
-/// Bounds queues to what the first undrained generation holds.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Served<'a>(Option<&'a EndedGeneration>);
+/// The part of one queue that a consumer group with order may receive.
+#[derive(Debug, Default)]
+pub(crate) struct Served {
+    end: Option<u64>,
+    held: Option<Arc<Held>>,
+    /// Of the undrained generations, oldest first.
+    ends: Vec<(Generation, u64)>,
+}
 
-impl Served<'_> {
-    pub(crate) fn bound(&self, queue: u32, range: QueueRange) -> QueueRange {
-        match self.0 {
-            None => range,
-            Some(undrained) => {
-                QueueRange { min: range.min, max: range.max.min(undrained.end_of(queue).max(range.min)) }
-            }
+impl Served {
+    pub(crate) fn bound(&self, range: QueueRange) -> QueueRange {
+        QueueRange {
+            min: range.min,
+            max: self.end.map_or(range.max, |end| range.max.min(end.max(range.min))),
         }
+    }
+
+    /// Whether the message waits for one of its message group in an earlier generation.
+    pub(crate) fn holds(&self, offset: u64, order: OrderKey) -> bool {
+        let oldest = self.held.as_ref().and_then(|held| held.keys.get(&order));
+        let ended = oldest.and_then(|oldest| self.ends.iter().find(|(generation, _)| generation >= oldest));
+        ended.is_some_and(|(_, end)| offset >= *end)
     }
 }
 
@@ -219,6 +252,7 @@ impl Applied {
         if queues < topic.settings.queues {
             return Err(Refusal::QueuesCannotShrink);
         }
+        let added = topic.settings.queues..queues;
         topic.settings.queues = queues;
         topic.queues.resize(queues as usize, QueueRange::default());
         // A broker group that joins the topic later than generation 0 begins with the one before.
@@ -235,6 +269,7 @@ impl Applied {
         let current = generations.current;
         self.dirty.insert(RecordKey::Generations(id));
         self.mark_topic_dirty(id, queues);
+        self.start_offsets_in(id, added);
         Ok(Answer::Generation(current))
     }
 
@@ -326,9 +361,39 @@ impl Applied {
         }
         let drained = Drained { below: generation.next(), ..before };
         self.generations.drained.insert((consumer_group, topic), drained);
+        if self.generations.held.get(&(consumer_group, topic)).is_some_and(|held| held.through <= generation)
+        {
+            self.drop_held((consumer_group, topic));
+        }
         self.dirty.insert(RecordKey::Drained((consumer_group, topic)));
         effects.released.insert((consumer_group, topic));
         Ok(Answer::Drained(true))
+    }
+
+    /// A list that is out of date holds back too much and never too little, because only a reset adds to it.
+    pub(super) fn hold_message_groups(
+        &mut self,
+        command: HoldMessageGroups,
+        effects: &mut Effects,
+    ) -> Answer {
+        let DrainGeneration { consumer_group, topic, generation, resets } = command.drain;
+        let key = (consumer_group, topic);
+        let drained = self.generations.drained.get(&key).copied().unwrap_or_default();
+        let mut ended = self.generations.topics.get(&topic).into_iter().flat_map(|of| &of.ended);
+        let is_valid = self.consumer_groups.contains_key(&consumer_group)
+            && drained.resets == resets
+            && drained.below <= generation
+            && ended.any(|ended| ended.generation == generation);
+        if is_valid {
+            self.generations.held.insert(key, Arc::new(Held { through: generation, keys: command.held }));
+            self.dirty.insert(RecordKey::HeldMessageGroups(key));
+            effects.released.insert(key);
+        }
+        Answer::Drained(is_valid)
+    }
+
+    fn drop_held(&mut self, key: (ConsumerGroupId, TopicId)) {
+        self.dirty.extend(self.generations.held.remove(&key).map(|_| RecordKey::HeldMessageGroups(key)));
     }
 
     /// Whether the group has consumed everything of this broker group up to the end of `generation`.
@@ -426,6 +491,7 @@ impl Applied {
         let drained = self.generations.drained.entry((group, topic)).or_default();
         *drained = Drained { below: Generation(0), resets: drained.resets.wrapping_add(1) };
         self.dirty.insert(RecordKey::Drained((group, topic)));
+        self.drop_held((group, topic));
     }
 
     pub(super) fn drop_generations(&mut self, topic: TopicId) {
@@ -436,6 +502,9 @@ impl Applied {
     }
 
     pub(super) fn drop_drained(&mut self, is_gone: impl Fn(ConsumerGroupId, TopicId) -> bool) {
+        for key in Vec::from_iter(self.generations.held.keys().filter(|key| is_gone(key.0, key.1)).copied()) {
+            self.drop_held(key);
+        }
         let gone: Vec<_> =
             self.generations.drained.keys().filter(|key| is_gone(key.0, key.1)).copied().collect();
         for key in gone {

@@ -18,6 +18,7 @@ mod filters;
 pub(crate) mod generations;
 pub(crate) mod group_admin;
 mod group_options;
+mod handovers;
 mod histories;
 pub(crate) mod kafka;
 pub(crate) mod leases;

@@ -13,6 +13,7 @@
 //! topic u32, queue u32; value log index u64, and perhaps the target u64 of a pending reset.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use ledgermq_common::{LogIndex, QueueId, QueueOffset, ResetMark, features};
 
@@ -166,6 +167,22 @@ impl Applied {
         }
         self.raise_offset_version(key, None);
         Ok(Answer::OffsetCommitted(CommitOutcome::Committed))
+    }
+
+    /// Gives each consumer group with offsets in the topic the offset 0 in its added queues. Without one, a client
+    /// would start at the end.
+    pub(super) fn start_offsets_in(&mut self, topic: TopicId, added: Range<u32>) {
+        if self.feature_level() < features::OFFSETS_IN_NEW_QUEUES {
+            return;
+        }
+        for &group in self.consumer_groups.keys() {
+            if self.offsets.committed.range((group, topic, 0)..(group, topic, added.start)).next().is_some() {
+                for queue in added.clone() {
+                    self.offsets.committed.insert((group, topic, queue), 0);
+                    self.dirty.insert(RecordKey::Offset((group, topic, queue)));
+                }
+            }
+        }
     }
 
     fn raise_offset_version(

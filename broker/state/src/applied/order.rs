@@ -8,7 +8,7 @@
 //!   command excepted;
 //! - only if every delivered, unacknowledged message of the key before it is granted by the same
 //!   command;
-//! - and only before the ends of the first generation that the consumer group has not drained
+//! - and only if the consumer group has consumed its message group in all earlier generations
 //!   ([`generations`](super::generations)).
 //!
 //! Order keys are hashes: two message groups with one key wait for each other, which is slow and right.
@@ -19,6 +19,7 @@ use ledgermq_common::QueueId;
 use ledgermq_common::QueueOffset;
 use ledgermq_common::clock::UnixMillis;
 
+use super::generations::Served;
 use super::leases::Granting;
 use super::lite::is_lite;
 use super::progress::Lease;
@@ -36,7 +37,6 @@ impl Applied {
         let topic = self.topics.get(&command.topic).ok_or(Refusal::TopicUnknown)?;
         let key = (command.consumer_group, command.topic);
         let by_offsets = self.by_offsets.contains_key(&command.consumer_group);
-        let served = self.generations.served(command.consumer_group, command.topic);
         let subscription = self.subscriptions.entry(key).or_default();
         let mut granting = Granting {
             invisible_ms: command.invisible_ms,
@@ -50,6 +50,7 @@ impl Applied {
         };
         for part in &command.parts {
             let queue = part.queue.get();
+            let served = self.generations.served(command.consumer_group, command.topic, queue);
             // Of a lite topic: only to those who read it now.
             let range = if is_lite(queue) {
                 let reads = self.lite.reads(command.consumer_group, command.topic, queue, command.client);
@@ -57,10 +58,10 @@ impl Applied {
             } else if by_offsets {
                 None
             } else {
-                topic.queues.get(queue as usize).map(|&range| served.bound(queue, range))
+                topic.queues.get(queue as usize).map(|&range| served.bound(range))
             };
             let Some(range) = range else { continue };
-            granting.ordered_part(part, range, subscription);
+            granting.ordered_part(part, range, &served, subscription);
             self.dirty.insert(RecordKey::Progress((command.consumer_group, command.topic, queue)));
         }
         Ok(granting.granted)
@@ -68,7 +69,13 @@ impl Applied {
 }
 
 impl Granting<'_> {
-    fn ordered_part(&mut self, part: &OrderedPart, range: QueueRange, subscription: &mut Subscription) {
+    fn ordered_part(
+        &mut self,
+        part: &OrderedPart,
+        range: QueueRange,
+        served: &Served,
+        subscription: &mut Subscription,
+    ) {
         let queue = part.queue;
         subscription.progress_mut(queue.get(), range.min);
         for offset in &part.pass_over {
@@ -80,7 +87,9 @@ impl Granting<'_> {
         messages.dedup_by_key(|message| message.offset);
         for message in messages {
             let order = OrderKey(message.order.get().max(1));
-            if !may_follow(queue, message.offset, order, &granted_here, self.now, subscription) {
+            if served.holds(message.offset.get(), order)
+                || !may_follow(queue, message.offset, order, &granted_here, self.now, subscription)
+            {
                 continue;
             }
             let lease = match self.next_lease(queue, message, order, range, subscription) {

@@ -47,7 +47,7 @@ impl Applied {
         {
             return Ok(first);
         }
-        if self.generations.open(topic) != Some(generation) {
+        if self.generations.open(topic) != Some(generation) || self.has_handed_over_batch(topic, identity) {
             return Err(Refusal::GenerationEnded.into());
         }
         if queue.get() >= queues {

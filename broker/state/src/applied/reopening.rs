@@ -1,7 +1,7 @@
-//! When a topic, or the whole broker group, last became writable again.
+//! When a topic, or the whole broker group, was last closed to sends or reopened, and when a compacted topic grew.
 //!
-//! While it was closed, other broker groups stored its share of the messages. Edges ask them for duplicates until the
-//! deduplication window has passed.
+//! Each of these moves sends between broker groups. Edges ask the others for duplicates until the deduplication window
+//! has passed.
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
@@ -42,17 +42,23 @@ impl Applied {
             self.dirty
                 .extend(self.configs.reopened.topics.remove(&topic).map(|_| RecordKey::TopicReopened(topic)));
         } else if self.feature_level() >= REOPENING_TIMES
-            && is_open(config)
-            && !is_open(&self.topic_config(topic))
+            && is_open(config) != is_open(&self.topic_config(topic))
         {
             self.configs.reopened.topics.insert(topic, self.scalars.now);
             self.dirty.insert(RecordKey::TopicReopened(topic));
         }
     }
 
-    /// Called before the broker group gets these permission bits.
-    pub(super) fn note_group_reopening(&mut self, granted: u8) {
-        if self.feature_level() >= REOPENING_TIMES && self.configs.revoked_perm & granted & perm::WRITE != 0 {
+    pub(super) fn note_growth(&mut self, topic: TopicId) {
+        if self.feature_level() >= REOPENING_TIMES && self.topic_config(topic).is_compacted() {
+            self.configs.reopened.topics.insert(topic, self.scalars.now);
+            self.dirty.insert(RecordKey::TopicReopened(topic));
+        }
+    }
+
+    /// Called when these permission bits of the broker group change.
+    pub(super) fn note_group_reopening(&mut self, changed: u8) {
+        if self.feature_level() >= REOPENING_TIMES && changed & perm::WRITE != 0 {
             self.configs.reopened.group = self.scalars.now;
             self.dirty.insert(RecordKey::GroupReopened(Alone));
         }
@@ -60,7 +66,7 @@ impl Applied {
 }
 
 impl BrokerState {
-    /// When the broker group last got its write permission back; 0 if never.
+    /// When the broker group last lost or regained its write permission; 0 if never.
     pub fn reopened(&self) -> UnixMillis {
         self.applied_state().configs.reopened.group
     }

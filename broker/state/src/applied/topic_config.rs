@@ -130,7 +130,7 @@ impl Applied {
 
     pub(super) fn set_revoked_perm(&mut self, command: SetRevokedPerm) -> Answer {
         let SetRevokedPerm { mask, revoked } = command;
-        self.note_group_reopening(mask & !revoked);
+        self.note_group_reopening(mask & (revoked ^ self.configs.revoked_perm));
         self.configs.revoked_perm = (self.configs.revoked_perm & !mask) | (revoked & mask);
         self.dirty.insert(RecordKey::RevokedPerm(Alone));
         Answer::ConfigSet(true)

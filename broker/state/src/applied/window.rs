@@ -42,6 +42,7 @@ const KEY_SEED: u64 = 0x4c65_6467_6572_4d51;
 /// Failures of consumers meet no message.
 const FAILURE_SEED: u64 = 0x4661_696c_6564_4d51;
 const BATCH_SEED: u64 = 0x4261_7463_6865_4d51;
+const HANDOVER_SEED: u64 = 0x4861_6e64_6564_4d51;
 
 /// One stored message, as its id finds it. There may be four million, so none has room between its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +115,11 @@ impl WindowKey {
     pub(crate) fn of_batch(topic: TopicId, identity: u128) -> Self {
         let id = id_hash(BATCH_SEED, topic, &identity.to_le_bytes());
         Self::of_id(id)
+    }
+
+    /// Of the marker with this number among those of one [handover](super::handovers).
+    pub(crate) fn of_handover(key: u64, number: u32) -> Self {
+        Self::of_id(xxh3_128_with_seed(&key.to_le_bytes(), HANDOVER_SEED ^ u64::from(number)))
     }
 
     /// The same for all messages with one id.

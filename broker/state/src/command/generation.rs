@@ -1,4 +1,4 @@
-//! Commands by which a topic with order grows, and the one that stores messages by a generation of it.
+//! Commands by which a topic grows, and the one that stores messages by a generation of it.
 //!
 //! | Kind | Body |
 //! |---|---|
@@ -7,10 +7,13 @@
 //! | `CloseGeneration` | topic u32, the generation that ends u32 |
 //! | `OpenGeneration` | topic u32, the generation that begins u32 |
 //! | `DrainGeneration` | consumer group u32, topic u32, generation u32, resets u32 |
+//! | `HoldMessageGroups` | as `DrainGeneration`, then a list of (order key u64, generation u32) |
+//! | `HandOverSends` | a list of keys u64, whether they are taken back u8 |
 //! | `AppendInOrder` | generation u32, then as `AppendMessages` |
 //!
 //! A layout is a list of (broker group text, queues u32), by name.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -22,7 +25,7 @@ use super::message::ToRecord;
 use super::wire::{FieldReader, put_count};
 use super::{Body, CommandError, CreateTopic, Kind, put_header};
 use crate::encoded::encoded_fields;
-use crate::names::{ConsumerGroupId, Generation, TopicId};
+use crate::names::{ConsumerGroupId, Generation, OrderKey, TopicId};
 
 /// Creates a topic that other broker groups have. It never exists here without the layout that leaves this
 /// group out, or an edge would place sends by all groups that have the topic.
@@ -69,6 +72,23 @@ pub struct DrainGeneration {
     pub resets: u32,
 }
 
+/// Like [`DrainGeneration`], for all message groups but the listed ones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldMessageGroups {
+    pub drain: DrainGeneration,
+    /// The oldest generation in which each has an unconsumed message, in any broker group.
+    pub held: BTreeMap<OrderKey, Generation>,
+}
+
+/// Another broker group is about to store these sends, so this one must not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HandOverSends {
+    /// From [`Self::key_of_message`] and [`Self::key_of_batch`].
+    pub keys: Vec<u64>,
+    /// The reverse: this broker group may store them again.
+    pub is_taken_back: bool,
+}
+
 /// Stores messages that were placed by a generation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AppendInOrder {
@@ -107,6 +127,8 @@ encoded_fields!(JoinTopic { create, generation, layout });
 encoded_fields!(PrepareGeneration { topic, generation, queues, former, layout });
 encoded_fields!(CloseGeneration { topic, generation });
 encoded_fields!(OpenGeneration { topic, generation });
+encoded_fields!(HoldMessageGroups { drain, held });
+encoded_fields!(HandOverSends { keys, is_taken_back });
 encoded_fields!(DrainGeneration { consumer_group, topic, generation, resets });
 
 impl Body for AppendInOrder {

@@ -81,8 +81,8 @@ pub use feature_level::RaiseFeatureLevel;
 pub use filters::SetFilters;
 pub use fingerprint::Fingerprint;
 pub use generation::{
-    AppendInOrder, CloseGeneration, DrainGeneration, JoinTopic, OpenGeneration, PrepareGeneration,
-    encode_append_in_order, encoded_append_in_order_bytes,
+    AppendInOrder, CloseGeneration, DrainGeneration, HandOverSends, HoldMessageGroups, JoinTopic,
+    OpenGeneration, PrepareGeneration, encode_append_in_order, encoded_append_in_order_bytes,
 };
 pub use group_admin::{ClearConsumerGroup, ForbidTopic};
 pub use group_options::{GroupOptions, SetGroupOptions};
@@ -264,6 +264,8 @@ commands! {
     52 OpenGeneration(OpenGeneration) since BASE,
     53 DrainGeneration(DrainGeneration) since BASE,
     54 AppendInOrder(AppendInOrder) since BASE,
+    55 HoldMessageGroups(HoldMessageGroups) since HELD_MESSAGE_GROUPS,
+    56 HandOverSends(HandOverSends) since SEND_HANDOVERS,
     90 StoreBatch(StoreBatch) since BASE,
     211 AppendBatches(AppendBatches) since RECORD_BATCHES,
     212 RelocateQueue(RelocateQueue) since COMPACTION,

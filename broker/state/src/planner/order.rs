@@ -10,7 +10,7 @@
 //! behind it in its message group has to wait for it.
 //!
 //! Of a topic that grew, a queue is looked at up to the end of the first generation that the group has
-//! not drained.
+//! not drained, or further where only some message groups are held.
 //!
 //! The index does not know message groups; whoever asks for a plan says what the key of an entry is.
 
@@ -22,6 +22,7 @@ use ledgermq_common::{QueueId, QueueOffset};
 
 use super::reservations::{Lane, Reservation};
 use super::{QueueChoice, ReceiveRequest, empty_part};
+use crate::applied::generations::Served;
 use crate::command::{Command, LeaseInOrder, LeaseMessages, LeasePart, OrderedMessage, OrderedPart};
 use crate::consume_queue::IndexEntry;
 use crate::defects::{self, Defect};
@@ -155,6 +156,7 @@ impl std::fmt::Debug for OrderedPlan {
 #[derive(Debug, Default)]
 struct QueueState {
     queue: u32,
+    served: Served,
     blocked: HashSet<OrderKey>,
     /// Ended leases: offset, order key.
     ended: Vec<(u64, OrderKey)>,
@@ -233,10 +235,11 @@ impl BrokerState {
         let applied = self.applied_state();
         let attempts_max = applied.consumer_groups.get(&request.consumer_group)?.settings.attempts_max;
         let range = *applied.topics.get(&request.topic)?.queues.get(queue as usize)?;
-        let range = applied.generations.served(request.consumer_group, request.topic).bound(queue, range);
+        let served = applied.generations.served(request.consumer_group, request.topic, queue);
+        let range = served.bound(range);
         let now = applied.scalars.now.max(request.now);
         let mut state =
-            QueueState { queue, blocked: lane.orders_of(queue).collect(), ..QueueState::default() };
+            QueueState { queue, served, blocked: lane.orders_of(queue).collect(), ..QueueState::default() };
         let stable_end = applied.stable_end(request.topic, queue, range);
         let mut add = |from: u64, to: u64| {
             let (from, to) = (from.max(range.min), to.min(stable_end));
@@ -327,6 +330,9 @@ impl BrokerState {
             if is_for_others {
                 is_left |= others.left.add(state.queue, offset.get());
                 state.blocked.insert(order);
+                continue;
+            }
+            if state.served.holds(offset.get(), order) {
                 continue;
             }
             if !state.blocked.contains(&order) || defects::is_active(Defect::TwoHolders) {

@@ -117,11 +117,12 @@ fn a_reopening_is_recorded_from_its_feature_level_on() {
             [2, 0].map(|revoked| Command::SetRevokedPerm(SetRevokedPerm { mask: 2, revoked })),
         ];
         for (topic, close_and_open) in topics.into_iter().zip(steps) {
-            for (command, expected) in close_and_open.iter().zip([false, is_recorded]) {
+            for command in &close_and_open {
+                replica.pass_ms(1);
                 replica.propose(command);
                 assert_eq!(
-                    replica.state.topic_by_id(topic).unwrap().reopened.get() > 0,
-                    expected,
+                    replica.state.topic_by_id(topic).unwrap().reopened,
+                    if is_recorded { replica.now } else { UnixMillis(0) },
                     "{command:?}"
                 );
             }

@@ -369,12 +369,14 @@ impl Leader {
                 self.propose(encode_batch(self.replica.now, &topics, &messages));
             }
             Step::Drain(group, topic, generation) => {
-                self.propose_command(&Command::DrainGeneration(DrainGeneration {
-                    consumer_group: ConsumerGroupId(*group),
-                    topic: TopicId(*topic),
-                    generation: Generation(*generation),
-                    resets: 0,
-                }));
+                let (consumer_group, topic) = (ConsumerGroupId(*group), TopicId(*topic));
+                let drain =
+                    DrainGeneration { consumer_group, topic, generation: Generation(*generation), resets: 0 };
+                let held = [(OrderKey::of(None), Generation(0))].into();
+                self.propose_command(&Command::HoldMessageGroups(HoldMessageGroups { drain, held }));
+                self.propose_command(&Command::DrainGeneration(drain));
+                let (keys, is_taken_back) = (vec![u64::from(*group)], generation % 2 == 1);
+                self.propose_command(&Command::HandOverSends(HandOverSends { keys, is_taken_back }));
             }
             Step::GrowTopic(name, queues) => self.propose_command(&Command::UpdateTopic(UpdateTopic {
                 name: format!("topic-{name}"),

@@ -244,6 +244,8 @@ impl Order {
             ) => Ok(()),
             (Command::CloseGeneration(close), Answer::Generation(_)) => self.close(close.generation),
             (Command::OpenGeneration(open), Answer::Generation(_)) => self.open(open.generation),
+            // F1 checks every grant that follows.
+            (Command::HoldMessageGroups(_), Answer::Drained(_)) => Ok(()),
             (Command::DrainGeneration(drain), Answer::Drained(is_drained)) => {
                 if *is_drained {
                     self.drain(drain.generation)

@@ -25,7 +25,7 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::{
     CatalogOperation, GroupOperation, GroupState, GrowTopic, OperationSubject, catalog_operation,
 };
-use ledgermq_proto::forward::operation_plan::{Resize, Step};
+use ledgermq_proto::forward::operation_plan::{Resize, StartSubscribers, Step};
 use ledgermq_proto::forward::{ForwardRequest, OperationPlan};
 use prost::Message as _;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -207,6 +207,20 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    fn plan_subscribers(&mut self) {
+        let (former, joined): (Vec<_>, Vec<_>) = self
+            .queues
+            .keys()
+            .map(ToString::to_string)
+            .partition(|group| self.described.contains_key(group.as_str()));
+        if !former.is_empty() && !joined.is_empty() && !is_group_local(&self.subject.topic) {
+            self.plan.steps.push(Step {
+                start_subscribers: Some(StartSubscribers { former, joined }),
+                ..Step::default()
+            });
+        }
+    }
+
     fn note_effect(&mut self, group: &GroupName, request: &GroupRequest) {
         let default = || self.metadata.router.topology().default_queues();
         let queues = match request {
@@ -256,9 +270,10 @@ impl<'a> Draft<'a> {
     /// Returns `false`, with nothing changed, if another operation came first. The caller then drafts again.
     ///
     /// After an error that a retry can overcome, a recorded operation is finished by the leader of the home group.
-    pub fn run(self) -> BoxFuture<'a, Result<bool, Refused>> {
+    pub fn run(mut self) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(async move {
             self.validate()?;
+            self.plan_subscribers();
             if self.is_recorded && !self.plan.steps.is_empty() {
                 return self.record().await;
             }

@@ -168,6 +168,15 @@ impl Metadata {
         subject: &OperationSubject,
         step: &Step,
     ) -> Result<Option<Answered>, Refused> {
+        if let Some(start) = &step.start_subscribers {
+            let [former, joined] = [&start.former, &start.joined]
+                .map(|names| Vec::from_iter(names.iter().filter_map(|name| GroupName::parse(name).ok())));
+            for group in joined {
+                Box::pin(self.start_subscribers(context, &wire::topic(&subject.topic)?, &former, &group))
+                    .await?;
+            }
+            return Ok(None);
+        }
         if let Some(resize) = &step.resize {
             return Box::pin(self.resize(context, &wire::topic(&subject.topic)?, resize)).await;
         }

@@ -151,6 +151,7 @@ fn filter_result(
         | Answered::Catalog(_)
         | Answered::Directory(_)
         | Answered::Drained(_)
+        | Answered::Undrained(_)
         | Answered::TopicQueues(_)
         | Answered::ConfigSet(_)
         | Answered::TopicForbidden(_)

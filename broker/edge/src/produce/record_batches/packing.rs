@@ -8,7 +8,7 @@ use ledgermq_common::message::{BodyEncoding, Message, MessageProperties, Message
 use ledgermq_common::{GroupName, TopicName, features};
 
 use super::packer::{Identity, Packer, PlainMessage};
-use crate::metadata::send_targets::REPEATS_ONLY;
+use crate::metadata::send_targets::is_question;
 use crate::policy::admission::Admitted;
 use crate::produce::Producer;
 use crate::request::records::{Appended, NewBatch};
@@ -78,7 +78,7 @@ impl Producer {
     ) -> Result<Option<Vec<Stored>>, Refused> {
         let leader = self.router.leaders().get(group).leader;
         let is_packed = leader.is_some_and(|leader| !self.router.caller().is_this_node(leader))
-            && send.generation != REPEATS_ONLY
+            && !is_question(send.generation)
             && is_candidate(send)
             && self.takes_packed(context, group, &send.topic, send.messages[0].message_type).await;
         let packed = is_packed.then(|| pack(send, identity(&send.messages), self.router.now()));

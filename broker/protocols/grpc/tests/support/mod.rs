@@ -16,6 +16,7 @@ use ledgermq_common::{
     ConsumerGroupName, FeatureLevel, GroupId, GroupName, NodeId, QueueId, QueueOffset, Term, TopicName,
 };
 use ledgermq_edge::Edge;
+use ledgermq_edge::metadata::send_targets::HAND_OVER;
 use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
 use ledgermq_edge::request::{
     Arrival, CallContext, ConsumerGroupDescription, Delivered, Fate, GroupRequest, GroupResponse, Leadership,
@@ -131,6 +132,7 @@ impl LocalGroups for Member {
         self.requests.lock().push(request.clone());
         self.contexts.lock().push(context.clone());
         Ok(match request {
+            GroupRequest::Send(send) if send.generation == HAND_OVER => GroupResponse::Moved,
             GroupRequest::Send(send) => GroupResponse::Stored(self.store(&send.messages)),
             GroupRequest::Receive(receive) => {
                 self.polls.send_modify(|polls| *polls += 1);

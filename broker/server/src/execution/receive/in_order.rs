@@ -2,7 +2,7 @@
 //! message groups.
 
 use super::*;
-use crate::execution::records::open_batch;
+use crate::execution::order_keys;
 use ledgermq_state::{OrderKey, OrderedPlan};
 
 /// The generations of a resized FIFO topic are drained only for FIFO groups, so any other group would stop at the
@@ -64,18 +64,9 @@ impl Poll<'_> {
                 // Queue order: all messages of a queue share one key.
                 return Some(OrderKey::of(None));
             }
-            self.hosted.order_keys.get(topic, queue, offset, || {
-                if let Some(in_batch) = entry.in_batch {
-                    let batch = open_batch(self.hosted, entry.physical, entry.record_bytes);
-                    return batch
-                        .map_err(|error| unreadable = Some(error))
-                        .ok()??
-                        .order_key(in_batch.position);
-                }
-                let stored =
-                    read_record(self.hosted, entry).map_err(|error| unreadable = Some(error)).ok()??;
-                Some(OrderKey::of(stored.properties.message_group.as_deref()))
-            })
+            order_keys::read(self.hosted, topic, queue, offset, entry)
+                .map_err(|error| unreadable = Some(error))
+                .ok()?
         };
         let messages_max = match self.wanted {
             Wanted::Tags(_) => self.batch,

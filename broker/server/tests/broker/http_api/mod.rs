@@ -9,6 +9,7 @@ mod keys;
 mod manual;
 mod messages;
 mod retries;
+mod spread;
 mod streams;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -172,3 +172,21 @@ fn an_unbind_keeps_the_backlog_of_a_topic_that_was_just_created_again() {
     admin(node, "DELETE", "/v1/mqtt/bindings/plant", &Value::Null);
     assert_eq!(Mqtt::connect(node, &persistent("device")).receive(), "7", "loss");
 }
+
+#[test]
+fn a_retained_value_is_replaced_whichever_broker_group_its_message_id_selects() {
+    let cluster = start_with(1, two_groups);
+    let node = &cluster.nodes[0];
+    admin(node, "PUT", "/v1/topics/plant?queues=1", &Value::Null);
+    admin(node, "PUT", "/v1/mqtt/bindings/plant", &Value::Null);
+    for value in 0..16 {
+        admin(
+            node,
+            "POST",
+            "/v1/topics/plant/messages?property.mqtt_topic=plant/a&property.mqtt_retain=true",
+            &json!(value),
+        );
+        let retained = node.hosted().state().retained("plant/a", "", 1).0;
+        assert_eq!(retained.first().map(|of| of.message.payload.clone()), Some(value.to_string().into()));
+    }
+}

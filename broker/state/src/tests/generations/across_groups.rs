@@ -273,6 +273,24 @@ impl Several {
         }
     }
 
+    fn hold(&mut self, group: usize) -> Option<Answer> {
+        let candidate = self.groups[group].replica.state.hold_candidates().pop()?;
+        let mut held = BTreeMap::new();
+        for (number, of) in self.groups.iter().enumerate() {
+            let Some(&through) = candidate.groups.get(&broker_group(number)) else { continue };
+            for (generation, queue, offsets) in
+                of.replica.state.unconsumed_through("workers", of.topic, through)?
+            {
+                for offset in offsets {
+                    let oldest = held.entry(of.keys[&(queue, QueueOffset(offset))]).or_insert(generation);
+                    *oldest = generation.min(*oldest);
+                }
+            }
+        }
+        let command = crate::HoldMessageGroups { drain: candidate.drain, held };
+        Some(self.groups[group].replica.propose(&Command::HoldMessageGroups(command)))
+    }
+
     /// Everything from the beginning again, in all broker groups; ends with the second round.
     fn reset(&mut self) {
         for group in &mut self.groups {
@@ -337,7 +355,10 @@ impl Several {
                 let (group, lease) = self.leases.swap_remove(which % self.leases.len());
                 self.groups[group].ack(&[lease]);
             }
-            Step::Drain { at } => self.drain(at),
+            Step::Drain { at } => {
+                self.drain(at);
+                self.hold(at);
+            }
             Step::Reset => self.reset(),
             Step::Pass(ms) => self.groups.iter_mut().for_each(|group| group.replica.pass_ms(ms)),
         }
