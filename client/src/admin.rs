@@ -273,6 +273,10 @@ impl Admin {
         pub fn plan_members(ChangeMembersRequest) -> MembersPlan, "change members";
         /// Adds a standby broker group to the cluster.
         pub fn add_group(AddGroupRequest) -> AddGroupResponse, "add group";
+        /// Begins or cancels the removal of a broker group.
+        pub fn remove_group(RemoveGroupRequest) -> GroupRemoval, "remove group";
+        /// Returns what the removal of a broker group waits for, or would wait for.
+        pub fn show_group_removal(ShowGroupRemovalRequest) -> GroupRemoval, "show group removal";
         /// Returns where the logs of all broker groups ended at one instant during the call.
         pub fn create_cut(CreateCutRequest) -> Cut, "create cut";
         /// Adds a topic to broker groups that do not host it yet.

@@ -109,6 +109,8 @@ macro_rules! admin_calls {
         change_members(ChangeMembersRequest) -> MembersPlan { audited on_node!(change_members) }
         plan_members(ChangeMembersRequest) -> MembersPlan { plain nodes::plan_members }
         add_group(AddGroupRequest) -> AddGroupResponse { audited nodes::add_group }
+        remove_group(RemoveGroupRequest) -> GroupRemoval { audited nodes::removal::remove }
+        show_group_removal(ShowGroupRemovalRequest) -> GroupRemoval { plain nodes::removal::show }
         create_cut(CreateCutRequest) -> Cut { plain cuts::create }
         drain_node(DrainNodeRequest) -> DrainNodeResponse { audited on_node!(drain, DrainAction::Set) }
         show_drain(DrainNodeRequest) -> DrainNodeResponse { plain on_node!(drain, DrainAction::Show) }

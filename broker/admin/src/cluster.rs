@@ -167,6 +167,7 @@ outcomes! {
     Cut(wire::CutStepResult),
     DeadLetters(wire::ListDeadLettersResponse),
     DeedNoted(bool),
+    Removal(wire::RemovalStepResult),
     Explanation(wire::Explanation),
     Growth(wire::GrowthState),
     HiddenMessages(u64),

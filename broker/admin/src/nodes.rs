@@ -1,5 +1,7 @@
 //! The calls that the broker process answers: replicas, membership, statistics and connected clients.
 
+pub(crate) mod removal;
+
 use std::cmp::Reverse;
 use std::time::Duration;
 

@@ -108,6 +108,8 @@ permissions! {
     UpgradeGroupRequest: |_| AdministerCluster, node flag: only_by_this_node;
     ChangeMembersRequest: |_| AdministerCluster, node flag: only_by_this_node;
     AddGroupRequest: |_| AdministerCluster, node flag: only_by_this_node;
+    RemoveGroupRequest: |_| AdministerCluster;
+    ShowGroupRemovalRequest: |_| AdministerCluster;
     Rosters: |_| AdministerCluster, between nodes: true;
     // A backup contains all messages and the encrypted secrets of all users.
     ReadBackupRequest: |_| AdministerCluster, node flag: only_by_this_node;

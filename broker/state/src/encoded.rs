@@ -24,6 +24,7 @@ use ledgermq_common::{
     FeatureLevel, GroupName, LogIndex, PhysicalOffset, QueueId, QueueLayout, QueueOffset, ResetMark,
 };
 
+use super::command::RemovalStage;
 use super::command::wire::{FieldReader, MalformedField, put_count, put_text};
 use super::command::{DecisionSource, LiteAction};
 use super::names::{
@@ -209,7 +210,7 @@ macro_rules! numbered_names {
 }
 
 numbered_names! { Decision DecisionSource GroupMode LiteAction MessageType Permission }
-numbered_names! { Direction Mode Scope }
+numbered_names! { Direction Mode RemovalStage Scope }
 
 /// A list of (broker group text, queues u32), by name.
 impl Encoded for QueueLayout {

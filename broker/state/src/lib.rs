@@ -113,6 +113,7 @@ pub use answer::{
 pub use applied::QueueRange;
 pub use applied::access::Audited;
 pub use applied::catalog::{CATALOG_TOPICS_MAX, CatalogTopic};
+pub use applied::dead_letters::REDRIVE_CONSUMER_GROUP;
 pub use applied::directory::{OPEN_OPERATIONS_MAX, OpenOperation};
 pub use applied::generations::GENERATIONS_MAX;
 pub use applied::group_admin::FORBIDDEN_TOPICS_MAX;
@@ -132,6 +133,7 @@ pub use applied::mqtt::{DeviceAnswer, DeviceSession, Retained};
 pub use applied::offsets::OffsetState;
 pub use applied::progress::Lease;
 pub use applied::quotas::StoredQuotas;
+pub use applied::removal::Removal;
 pub use applied::timers::FIRED_PER_ENTRY_MAX;
 pub use applied::topic_config::KV_CONFIG_BYTES_MAX;
 pub use applied::transaction_conflicts::{ConflictListing, Resolution, TransactionConflict};
@@ -144,6 +146,7 @@ pub use command::{
     UpdateConsumerGroup, UpdateTopic, encode_append, encode_delayed, encoded_append_bytes,
     encoded_delayed_bytes, tag_code,
 };
+pub use command::{AdvanceRemoval, RemovalStage};
 pub use command::{AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchSource, RelocateQueue};
 pub use command::{
     AppendInOrder, AppendLite, CarriedRecord, CarryRecords, CloseGeneration, DrainGeneration, ExpireLite,

@@ -233,7 +233,7 @@ records! {
     Quotas
     CatalogTopic LastCatalogId PartitionGroup PartitionGroupMember PartitionOffset
     TopicReopened GroupReopened
-    HeldMessageGroups LastHandover
+    HeldMessageGroups LastHandover Removal
     Seal PendingSeal
     SessionRetention
     History HistoryEnds FollowedEpoch LastCut

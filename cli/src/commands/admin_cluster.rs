@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::admin_drain;
 use super::admin_members::{self, MembersCommand};
+use super::admin_remove_group;
 use crate::human;
 use crate::table::table;
 
@@ -42,6 +43,8 @@ pub enum ClusterCommand {
     Members(MembersCommand),
     /// Add a standby broker group to the cluster. --endpoint must be one of that group's nodes.
     AddGroup { group: String },
+    /// Close a broker group to sends, and remove it from the cluster once its messages are consumed.
+    RemoveGroup(admin_remove_group::RemoveGroupArgs),
 }
 
 pub async fn run(admin: &Admin, command: ClusterCommand, yes: bool) -> anyhow::Result<(String, Value)> {
@@ -84,6 +87,7 @@ pub async fn run(admin: &Admin, command: ClusterCommand, yes: bool) -> anyhow::R
             (text, json!({ "group": group, "node": node, "out": true }))
         }
         ClusterCommand::Members(command) => admin_members::run(admin, command, yes).await?,
+        ClusterCommand::RemoveGroup(arguments) => admin_remove_group::run(admin, arguments, yes).await?,
         ClusterCommand::AddGroup { group } => {
             let request = wire::AddGroupRequest { group: group.clone(), only_by_this_node: false };
             let wire::AddGroupResponse { added, members } = admin.add_group(request).await?;

@@ -13,6 +13,7 @@ mod admin_members;
 mod admin_messages;
 mod admin_mqtt;
 mod admin_quotas;
+mod admin_remove_group;
 mod admin_reset;
 mod admin_retention;
 mod admin_stats;

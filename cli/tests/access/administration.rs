@@ -121,6 +121,8 @@ pub const ROWS: &[Row] = rows! {
     change_members CHANGE_CLUSTER, ChangeMembersRequest { group: group(), node: 99 };
     plan_members CHANGE_CLUSTER, ChangeMembersRequest { group: group(), node: 99 };
     add_group CHANGE_CLUSTER, AddGroupRequest { group: group() };
+    remove_group CHANGE_CLUSTER, RemoveGroupRequest { group: group() };
+    show_group_removal CHANGE_CLUSTER, ShowGroupRemovalRequest { group: group() };
     exchange_rosters CHANGE_CLUSTER, Rosters {};
     create_cut CHANGE_CLUSTER, CreateCutRequest {};
     read_backup CHANGE_CLUSTER, ReadBackupRequest { group: group() };

@@ -76,6 +76,7 @@ audited! {
     DrainNodeRequest: |it| { "node": it.node, "cancel": given(it.cancel) };
     UpgradeGroupRequest: |it| { "group": it.group };
     AddGroupRequest: |it| { "group": it.group };
+    RemoveGroupRequest: |it| { "group": it.group, "cancel": given(it.cancel), "retry_window_ms": it.retry_window_ms };
     ChangeMembersRequest: |it| {
         "group": it.group,
         "node": it.node,

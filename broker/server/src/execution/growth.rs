@@ -130,12 +130,11 @@ impl From<Ended> for NotNow {
 
 /// From where the growth is to its end.
 async fn drive(hosted: &HostedGroup, edge: &Edge, growth: &Growth) -> Result<(), NotNow> {
-    let others: Vec<(&GroupName, u32)> = growth
-        .layout
-        .groups()
-        .iter()
-        .filter(|(group, _)| *group != hosted.name)
-        .map(|(group, queues)| (group, *queues))
+    // A broker group that leaves the layout closes its generation too.
+    let groups = growth.former.groups().iter().chain(growth.layout.groups()).map(|(group, _)| group);
+    let others: BTreeMap<&GroupName, u32> = groups
+        .filter(|group| **group != hosted.name)
+        .map(|group| (group, growth.layout.queues_of(group)))
         .collect();
     let in_all = |step: &(dyn Fn(u32) -> Step + Sync)| {
         let steps: Vec<_> = others.iter().map(|(group, queues)| (*group, step(*queues))).collect();
@@ -220,6 +219,9 @@ async fn drain(hosted: &HostedGroup, edge: &Edge, candidate: &DrainCandidate) {
 }
 
 async fn ask_drained(edge: &Edge, group: &GroupName, candidate: &DrainCandidate) -> Result<bool, NotNow> {
+    if edge.topology().is_removed(group) {
+        return Ok(true);
+    }
     let ask = wire::AskDrained {
         topic: candidate.topic_name.clone(),
         consumer_group: candidate.consumer_group_name.clone(),
@@ -313,6 +315,41 @@ pub async fn begin(
         hosted.growth_began.notify_one();
     }
     describe(hosted, &request.topic)
+}
+
+/// Begins a generation in which one broker group has another number of queues, or none. The caller repeats it until it
+/// sees that layout, so it does nothing during another growth, or if the topic has another home by now.
+pub(super) async fn change_layout(
+    hosted: &HostedGroup,
+    request: &wire::removal_step::ChangeLayout,
+) -> Result<(), Ended> {
+    let topic = topic_of(hosted, &request.topic)?;
+    let entry =
+        |(group, queues): (&String, &u32)| wire::GroupQueues { group: group.clone(), queues: *queues };
+    let (current, former) = match &topic.placement {
+        Some(placement) => (placement.generation, Arc::clone(&placement.layout)),
+        None => (Generation(0), read_layout("present", &Vec::from_iter(request.present.iter().map(entry)))?),
+    };
+    let mut groups = write_layout(&former);
+    groups.retain(|of| of.group != request.group);
+    groups.extend((request.queues > 0).then(|| entry((&request.group, &request.queues))));
+    let layout = read_layout("layout", &groups)?;
+    if layout != former && former.home() == &hosted.name && hosted.state.growth(topic.id).is_none() {
+        let (generation, queues) = (Generation(current.get().saturating_add(1)), topic.settings.queues);
+        step_here(
+            hosted,
+            Command::PrepareGeneration(PrepareGeneration {
+                topic: topic.id,
+                generation,
+                queues,
+                former,
+                layout,
+            }),
+        )
+        .await?;
+        hosted.growth_began.notify_one();
+    }
+    Ok(())
 }
 
 /// Gives this broker group a topic that others have. One with order takes sends from its next generation on.

@@ -87,6 +87,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         // These ask for the barrier themselves.
         Operation::AskDrained(_)
         | Operation::ListUndrained(_)
+        | Operation::Removal(_)
         | Operation::TraceMessage(_)
         | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
@@ -211,6 +212,7 @@ pub async fn execute(
         Operation::DescribeGrowth(request) => Answered::Growth(growth::describe(hosted, &request.topic)?),
         Operation::GrowthStep(request) => Answered::Growth(growth::step(hosted, request).await?),
         Operation::AskDrained(request) => Answered::Drained(growth::has_drained(hosted, request).await?),
+        Operation::Removal(step) => Answered::Removal(super::removal::execute(hosted, step).await?),
         Operation::ListUndrained(request) => {
             Answered::Undrained(growth::undrained::list(hosted, request).await?)
         }

@@ -144,6 +144,7 @@ impl Supervisor {
         tasks.spawn(crate::execution::coordinate_partition_groups(weak(), self.edge.clone()));
         tasks.spawn(watch_subscriptions(weak()));
         tasks.spawn(grow_topics(weak(), self.edge.clone()));
+        tasks.spawn(crate::execution::leave_cluster(weak(), self.edge.clone()));
         tasks.spawn(crate::execution::keep_directory(weak(), self.edge.clone()));
         tasks.spawn(keep_device_sessions(weak(), self.edge.clone()));
         tasks.spawn(announce::announce(

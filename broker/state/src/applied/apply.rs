@@ -175,6 +175,7 @@ impl Applied {
             Command::OpenGeneration(command) => self.open_generation(command),
             Command::DrainGeneration(command) => self.drain_generation(command, effects),
             Command::HoldMessageGroups(command) => Ok(self.hold_message_groups(command, effects)),
+            Command::AdvanceRemoval(command) => Ok(self.advance_removal(command)),
             Command::HandOverSends(command) => Ok(self.hand_over_sends(&command)),
             Command::AppendInOrder(command) => self.append_in_order(&command, payload_at, effects),
             Command::StoreBatch(command) => self.store_batch(&command, payload_at, effects),

@@ -26,7 +26,7 @@ use crate::names::{AttemptHash, ClientHash, ConsumerGroupId, DeliveryEpoch, Orde
 use crate::records::RecordKey;
 
 /// Its progress in a dead-letter topic says which letters were redriven. Clients cannot use the name.
-pub(crate) const REDRIVE_CONSUMER_GROUP: &str = "CID_RMQ_SYS_REDRIVE";
+pub const REDRIVE_CONSUMER_GROUP: &str = "CID_RMQ_SYS_REDRIVE";
 /// A dead-letter topic has one queue.
 pub(crate) const DEAD_LETTER_QUEUE: QueueId = QueueId(0);
 

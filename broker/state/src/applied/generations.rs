@@ -101,6 +101,7 @@ pub(crate) struct AllGenerations {
     pub(crate) drained: BTreeMap<(ConsumerGroupId, TopicId), Drained>,
     pub(crate) held: BTreeMap<(ConsumerGroupId, TopicId), Arc<Held>>,
     pub(crate) last_handover: UnixMillis,
+    pub(crate) removal: super::removal::Removal,
 }
 
 encoded_fields!(Generations { current, layout, next, ended });

@@ -54,9 +54,9 @@ impl Applied {
         Answer::Noted
     }
 
-    /// Whether the command would store a message that was handed over.
+    /// Whether the command would store a message that was handed over. A [closed](super::removal) group has handed over all.
     pub(super) fn has_handed_over(&self, command: &Command) -> bool {
-        if !self.may_have_markers() {
+        if !self.may_have_markers() && !self.is_closed() {
             return false;
         }
         let is_rejected = |topic: TopicId, message: &AppendedMessage| {
@@ -64,7 +64,7 @@ impl Applied {
             let half = || {
                 WindowKey::seeded(HALF_KEY_SEED, SEND_HANDOVERS, topic, &message.id, || message.fingerprint())
             };
-            self.is_handed_over(short(key))
+            (self.is_closed_to(topic) || self.is_handed_over(short(key)))
                 && self.window.find(key).or_else(|| self.window.find(half())).is_none()
         };
         match command {
@@ -76,12 +76,16 @@ impl Applied {
             Command::StoreBatch(of) => {
                 of.messages.iter().any(|(topic, message)| is_rejected(*topic, message))
             }
+            Command::AppendInOrder(of) if self.is_closed() => {
+                of.append.messages.iter().any(|message| is_rejected(of.append.topic, message))
+            }
             _ => false,
         }
     }
 
     pub(super) fn has_handed_over_batch(&self, topic: TopicId, identity: u128) -> bool {
-        self.may_have_markers() && self.is_handed_over(HandOverSends::key_of_batch(topic, identity))
+        self.is_closed_to(topic)
+            || (self.may_have_markers() && self.is_handed_over(HandOverSends::key_of_batch(topic, identity)))
     }
 
     fn may_have_markers(&self) -> bool {

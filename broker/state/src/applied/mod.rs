@@ -33,6 +33,7 @@ pub(crate) mod progress;
 pub(crate) mod quotas;
 mod record_batches;
 pub(crate) mod relocation;
+pub(crate) mod removal;
 mod reopening;
 pub(crate) mod retention;
 pub(crate) mod retries;

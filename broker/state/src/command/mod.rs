@@ -48,6 +48,7 @@ pub(crate) mod properties;
 mod quota;
 mod record_batch;
 mod relocation;
+mod removal;
 mod retention;
 mod roster;
 mod seal;
@@ -124,6 +125,7 @@ pub use quota::ChangeQuota;
 pub use record_batch::{AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchSource};
 pub(crate) use relocation::PART_BYTES;
 pub use relocation::{RelocateQueue, Relocated, RelocatedPart};
+pub use removal::{AdvanceRemoval, RemovalStage};
 pub use retention::{
     CarriedRecord, CarryRecords, ExpireMessages, ExpiryCause, Owed, ReleaseLog, SetTopicRetention,
     TopicRetention, encode_carried,
@@ -266,6 +268,7 @@ commands! {
     54 AppendInOrder(AppendInOrder) since BASE,
     55 HoldMessageGroups(HoldMessageGroups) since HELD_MESSAGE_GROUPS,
     56 HandOverSends(HandOverSends) since SEND_HANDOVERS,
+    57 AdvanceRemoval(AdvanceRemoval) since DIRECTORY,
     90 StoreBatch(StoreBatch) since BASE,
     211 AppendBatches(AppendBatches) since RECORD_BATCHES,
     212 RelocateQueue(RelocateQueue) since COMPACTION,

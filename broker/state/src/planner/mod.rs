@@ -400,8 +400,10 @@ impl BrokerState {
                     }
                 }
             }
-            let is_empty =
-                plan.messages.is_empty() && skipped < PLAN_SKIPPED_ENTRIES_MIN && !plan.passes_gaps();
+            let is_empty = plan.messages.is_empty()
+                && skipped < PLAN_SKIPPED_ENTRIES_MIN
+                && !plan.passes_gaps()
+                && (skipped == 0 || !self.is_closed());
             if !is_empty {
                 plan.reservation.hold(&mut lane);
             }

@@ -152,6 +152,7 @@ fn filter_result(
         | Answered::Directory(_)
         | Answered::Drained(_)
         | Answered::Undrained(_)
+        | Answered::Removal(_)
         | Answered::TopicQueues(_)
         | Answered::ConfigSet(_)
         | Answered::TopicForbidden(_)

@@ -143,9 +143,10 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         | Operation::ShowProgress(_)
         | Operation::PreviewReset(_) => return None,
         // Leaders send these to each other.
-        Operation::GrowthStep(_) | Operation::AskDrained(_) | Operation::ListUndrained(_) => {
-            Intent::AdministerCluster
-        }
+        Operation::GrowthStep(_)
+        | Operation::AskDrained(_)
+        | Operation::ListUndrained(_)
+        | Operation::Removal(_) => Intent::AdministerCluster,
         Operation::ListQuotas(_) | Operation::WatchQuotas(_) => Intent::InspectCluster,
         Operation::ChangeQuota(_) | Operation::SyncQuotas(_) => Intent::AdministerCluster,
         Operation::ReadUsers(_) | Operation::ListAudit(_) => Intent::InspectCluster,

@@ -121,6 +121,8 @@ routes! {
 
     GET "/v1/cluster" cluster_status;
     PUT "/v1/cluster/groups/{broker_group=group}" add_group;
+    POST "/v1/cluster/groups/{broker_group=group}/removal" remove_group;
+    GET "/v1/cluster/groups/{broker_group=group}/removal" show_group_removal;
     POST "/v1/cluster/groups/{broker_group=group}/transfer" transfer_leadership;
     POST "/v1/cluster/groups/{broker_group=group}/upgrade" upgrade_group;
     POST "/v1/cluster/groups/{broker_group=group}/rejoin" rejoin_replica;

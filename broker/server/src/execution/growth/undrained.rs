@@ -49,6 +49,9 @@ pub(super) async fn release_message_groups(hosted: &Weak<HostedGroup>, edge: &Ed
 async fn hold_only_undrained(hosted: &HostedGroup, edge: &Edge, of: &HoldCandidate) -> Result<(), NotNow> {
     let mut command = HoldMessageGroups { drain: of.drain, held: BTreeMap::new() };
     for (group, through) in &of.groups {
+        if edge.topology().is_removed(group) {
+            continue;
+        }
         let (topic, consumer_group) = (of.topic.clone(), of.consumer_group.clone());
         let ask = wire::AskDrained { topic, consumer_group, generation: through.get() };
         let listed = if *group == hosted.name {

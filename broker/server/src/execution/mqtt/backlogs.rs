@@ -145,6 +145,25 @@ async fn settle(
     Ok(())
 }
 
+/// As [`remaining_shares`], for the queues of a topic in one broker group up to these ends.
+pub async fn readers_of(hosted: &HostedGroup, group: &str, topic: &str, ends: &[u64]) -> Option<Vec<String>> {
+    let known = hosted.state.bindings();
+    let mut streams = Vec::from_iter(known.closed.iter().filter(|of| of.stream.topic == topic).cloned());
+    if let Some(binding) = known.topics.get(topic) {
+        let whole =
+            |stream| ClosedStream { stream, level: topic.to_owned(), end: u64::MAX, last_share: u64::MAX };
+        streams.extend(binding.streams.iter().cloned().map(whole));
+    }
+    let mut shares = BTreeSet::new();
+    for mut of in streams {
+        of.end = of.end.min(ends.get(of.stream.queue as usize).copied().unwrap_or(0));
+        if of.stream.group == group && of.end > of.stream.first {
+            shares.extend(remaining_shares(hosted, &of).await?);
+        }
+    }
+    Some(shares.into_iter().collect())
+}
+
 /// The consumer groups of the shares that read the stream; `None` while a session is behind in it.
 async fn remaining_shares(hosted: &HostedGroup, closed: &ClosedStream) -> Option<Vec<String>> {
     let (mut after, mut shares) = (String::new(), BTreeSet::new());

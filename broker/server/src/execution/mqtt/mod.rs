@@ -34,7 +34,7 @@ use ledgermq_state::{Answer, Command, DeviceAnswer, DeviceSession};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
-pub use self::backlogs::follow_history;
+pub use self::backlogs::{follow_history, readers_of};
 use self::nodes::Nodes;
 use self::signatures::Signatures;
 pub use self::upkeep::keep_device_sessions;

@@ -8,6 +8,7 @@ mod failover;
 mod keys;
 mod manual;
 mod messages;
+mod removal;
 mod retries;
 mod spread;
 mod streams;

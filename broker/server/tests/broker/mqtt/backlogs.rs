@@ -190,3 +190,24 @@ fn a_retained_value_is_replaced_whichever_broker_group_its_message_id_selects() 
         assert_eq!(retained.first().map(|of| of.message.payload.clone()), Some(value.to_string().into()));
     }
 }
+
+#[test]
+fn the_removal_of_a_broker_group_would_wait_for_offline_sessions_shares_and_timers() {
+    let cluster = start_with(1, two_groups);
+    let node = &cluster.nodes[0];
+    admin(node, "PUT", "/v1/topics/plant?queues=1", &Value::Null);
+    admin(node, "PUT", "/v1/topics/later?message_type=DELAY", &Value::Null);
+    admin(node, "PUT", "/v1/mqtt/bindings/plant", &Value::Null);
+    subscribe_and_leave(node, "plain", "plant/#");
+    subscribe_and_leave(node, "shared", "$share/workers/plant/#");
+    let waits_for = |what: &str| {
+        admin(node, "GET", "/v1/cluster/groups/h/removal", &Value::Null).to_string().contains(what)
+    };
+    let reasons = ["MQTT session", "mqtt-workers-", "delayed messages"];
+    assert_eq!(reasons.map(waits_for), [false; 3]);
+    eventually("messages in the other broker group", || {
+        admin(node, "POST", "/v1/topics/plant/messages", &json!(1));
+        admin(node, "POST", "/v1/topics/later/messages?delay=1h", &json!(1));
+        reasons.into_iter().all(waits_for).then_some(())
+    });
+}

@@ -1,0 +1,100 @@
+//! `ledgermq admin cluster remove-group`. The cluster finishes a removal by itself; the command only reports progress.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use ledgermq_client::Admin;
+use ledgermq_common::times::length_ms;
+use ledgermq_proto::admin::{GroupRemoval, RemovalObstacle, RemoveGroupRequest, ShowGroupRemovalRequest};
+use serde_json::{Value, json};
+
+use crate::output;
+
+const ASK_EVERY: Duration = Duration::from_secs(1);
+const TELL_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub struct RemoveGroupArgs {
+    /// Name of the broker group.
+    group: String,
+    /// Print what the removal waits for and what prevents it, without changing anything.
+    #[arg(long, conflicts_with = "cancel")]
+    dry_run: bool,
+    /// End a removal that has not finished, and open the group to sends again.
+    #[arg(long)]
+    cancel: bool,
+    /// Return as soon as the cluster has recorded the request.
+    #[arg(long)]
+    no_wait: bool,
+    /// How long the closed group stays to recognize retries; a later retry is stored again. Default and limit: 10m.
+    #[arg(long, value_name = "TIME", conflicts_with = "cancel", value_parser = |text: &str| length_ms(text, Some(1_000)))]
+    retry_window: Option<u64>,
+}
+
+pub async fn run(admin: &Admin, arguments: RemoveGroupArgs, yes: bool) -> anyhow::Result<(String, Value)> {
+    let RemoveGroupArgs { group, dry_run, cancel, no_wait, retry_window } = arguments;
+    let show = || admin.show_group_removal(ShowGroupRemovalRequest { group: group.clone() });
+    if !cancel {
+        let plan = show().await?;
+        if dry_run {
+            return Ok((as_text(&group, &plan), as_json(&group, &plan)));
+        }
+        check_unblocked(&group, &plan)?;
+        if plan.stage == "active" {
+            output::note(format_args!("{}\n", as_text(&group, &plan)));
+            output::confirm(&format!("Broker group {group} will be closed to sends and then removed"), yes)?;
+        }
+    }
+    let mut removal = admin
+        .remove_group(RemoveGroupRequest { group: group.clone(), cancel, retry_window_ms: retry_window })
+        .await?;
+    let (mut told, mut told_at) = (String::new(), Instant::now());
+    while !no_wait && removal.stage != if cancel { "active" } else { "removed" } {
+        if cancel != matches!(removal.stage.as_str(), "active" | "returning") {
+            bail!("another command has changed the removal: {}", as_text(&group, &removal));
+        }
+        check_unblocked(&group, &removal)?;
+        let text = as_text(&group, &removal);
+        if text != told && told_at.elapsed() >= TELL_EVERY {
+            output::note(format_args!("{text}"));
+            (told, told_at) = (text, Instant::now());
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+        removal = show().await.context("the cluster goes on; run the same command to see its progress")?;
+    }
+    let text = if cancel { format!("{group} is {}", removal.stage) } else { as_text(&group, &removal) };
+    Ok((text, as_json(&group, &removal)))
+}
+
+fn check_unblocked(group: &str, removal: &GroupRemoval) -> anyhow::Result<()> {
+    if removal.obstacles.iter().any(|obstacle| obstacle.is_blocking) {
+        bail!("the broker group cannot be removed. {}", as_text(group, removal));
+    }
+    Ok(())
+}
+
+fn as_text(group: &str, removal: &GroupRemoval) -> String {
+    let GroupRemoval { stage, obstacles, retained_messages } = removal;
+    if stage == "removed" {
+        return format!("{group} is removed; its files are still on its nodes");
+    }
+    let mut lines = vec![format!(
+        "{group} is {stage}. It retains {retained_messages} messages, which cannot be read after the removal."
+    )];
+    for RemovalObstacle { topic, reason, remedy, is_blocking } in obstacles {
+        let topic =
+            if topic.is_empty() { String::new() } else { format!("topic {}: ", topic.escape_debug()) };
+        lines.push(format!(
+            "  {}: {topic}{reason}; {remedy}",
+            if *is_blocking { "blocked" } else { "waiting" }
+        ));
+    }
+    lines.join("\n")
+}
+
+fn as_json(group: &str, removal: &GroupRemoval) -> Value {
+    let obstacles = removal.obstacles.iter().map(|of| json!({ "topic": of.topic, "reason": of.reason, "remedy": of.remedy, "is_blocking": of.is_blocking }));
+    let obstacles = Value::from_iter(obstacles);
+    json!({ "group": group, "stage": removal.stage, "retained_messages": removal.retained_messages, "obstacles": obstacles })
+}
