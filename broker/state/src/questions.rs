@@ -29,7 +29,7 @@ pub struct TopicView {
     pub config: TopicConfig,
     /// The permission bits that are revoked for all topics of the broker group.
     pub revoked_perm: u8,
-    /// When the topic last became writable again in this broker group; 0 if never.
+    /// When the topic was last closed or reopened in this broker group, or grew while compacted; 0 if never.
     pub reopened: UnixMillis,
     /// `None` until the directory lists the topic.
     pub stamp: Option<std::sync::Arc<ledgermq_common::topic_stamp::TopicStamp>>,
