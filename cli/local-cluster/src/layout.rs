@@ -36,10 +36,11 @@ pub struct ClusterPlan {
     pub dir: PathBuf,
     pub nameservers: u64,
     pub brokers: u64,
-    /// Each group has all brokers as members.
     pub groups: u32,
     /// So many of them, the last ones, are configured with `standby` and need `add-group`.
     pub standby_groups: u32,
+    /// By group id. A group that is not listed has all brokers as members.
+    pub members: BTreeMap<u32, Vec<u64>>,
     pub auto_create_topics: bool,
     /// `None` chooses free ports.
     pub port_base: Option<u16>,
@@ -93,6 +94,7 @@ impl ClusterPlan {
             nameservers: 1,
             brokers: 3,
             groups: 1,
+            members: BTreeMap::new(),
             standby_groups: 0,
             auto_create_topics: true,
             port_base: None,
@@ -354,7 +356,7 @@ pub(super) fn write_configs(
         .map(|id| GroupEntry {
             id,
             name: format!("group-{id}"),
-            members: members.clone(),
+            members: plan.members.get(&id).unwrap_or(&members).clone(),
             standby: id + plan.standby_groups > plan.groups,
         })
         .collect();

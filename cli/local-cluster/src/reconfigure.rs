@@ -36,14 +36,24 @@ impl Cluster {
         })
     }
 
-    /// Adds a standby group of all current brokers to every broker's configuration. The other groups keep
-    /// their `members`.
+    /// The nodes that the plan gives the group, or else all current brokers.
+    pub fn members_of(&self, group: u32) -> Vec<u64> {
+        let id = |member| if let Member::Broker(id) = member { Some(id) } else { None };
+        self.plan.members.get(&group).cloned().unwrap_or_else(|| self.members().filter_map(id).collect())
+    }
+
+    /// Deletes a group from every broker's configuration.
+    pub fn unconfigure_group(&self, id: u32) -> anyhow::Result<()> {
+        self.edit_brokers(|config| config.groups.retain(|group| group.id != id))
+    }
+
+    /// Adds a standby group to every broker's configuration. The other groups keep their `members`.
     pub fn configure_standby_group(&self, id: u32, name: &str) -> anyhow::Result<()> {
         let nodes = self.node_entries()?;
         self.edit_brokers(|config| {
             config.nodes.retain(|listed| nodes.iter().all(|node| node.id != listed.id));
             config.nodes.extend(nodes.iter().cloned());
-            let members = nodes.iter().map(|node| node.id).collect();
+            let members = self.members_of(id);
             config.groups.push(GroupEntry { id, name: name.to_owned(), members, standby: true });
         })
     }

@@ -139,6 +139,12 @@ impl Context {
         all.into_iter().filter(|topic| topic.feature().is_none_or(|feature| self.has(feature))).collect()
     }
 
+    /// Kafka's partition numbers keep a topic in its broker groups, so a removal needs topics without them.
+    pub fn kafka_reads(&self, topic: Topic) -> bool {
+        self.has(Feature::Kafka)
+            && (!self.has(Feature::RemoveGroup) || matches!(topic, Topic::Events | Topic::Table))
+    }
+
     pub fn log(&self, client: &str, event: impl Into<String>) {
         self.events.lock().push((self.now(), client.to_owned(), event.into()));
     }

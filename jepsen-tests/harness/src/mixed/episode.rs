@@ -40,10 +40,9 @@ pub async fn run(
 ) -> anyhow::Result<Arc<Context>> {
     let site = start(seed, features, settings, dir)?;
     let context = Arc::new(Context::new(seed, features.clone(), &site.cluster)?);
-    context
-        .exercised
-        .lock()
-        .extend(features.intersection(&[Feature::TwoGroups, Feature::FourThreads].into()));
+    context.exercised.lock().extend(features.intersection(
+        &[Feature::TwoGroups, Feature::ThreeGroups, Feature::OtherNodes, Feature::FourThreads].into(),
+    ));
     let mut operator = Operator::new(site, &context);
     operator.prepare().await.with_context(|| format!("cannot set up the cluster in {}", dir.display()))?;
     context.events.lock().clear();
@@ -56,7 +55,7 @@ pub async fn run(
 fn start(seed: u64, features: &Features, settings: &Settings, dir: &Path) -> anyhow::Result<Site> {
     // Each claimed port holds a file descriptor, and the previous run has ended.
     ledgermq_cluster::release_ports();
-    let groups = if features.contains(&Feature::TwoGroups) { 2 } else { 1 };
+    let groups = 1 + features.intersection(&[Feature::TwoGroups, Feature::ThreeGroups].into()).count() as u32;
     let faulty_network = features.contains(&Feature::SlowLink);
     let mut plan = ClusterPlan {
         nameservers: 0,
@@ -74,6 +73,11 @@ fn start(seed: u64, features: &Features, settings: &Settings, dir: &Path) -> any
         mqtt: true,
         ..ClusterPlan::new(&settings.binary, dir)
     };
+    if features.contains(&Feature::OtherNodes) {
+        plan.brokers = 4;
+        // Node 3 is in every group, so that it can be the survivor of a recovery.
+        plan.members = (1..).zip([[1, 2, 3], [2, 3, 4], [1, 3, 4], [2, 3, 4]].map(Vec::from)).collect();
+    }
     plan.tolerate_pauses();
     let cluster = Cluster::start(plan).context(match faulty_network {
         true => "cannot start a cluster in network namespaces; `--without slow-link` needs none",

@@ -68,6 +68,12 @@ pub enum Feature {
     LateRequests,
     /// The cluster starts with two broker groups.
     TwoGroups,
+    /// It starts with a third one.
+    ThreeGroups,
+    /// There are four nodes, and each broker group has another three of them.
+    OtherNodes,
+    /// A restore goes to a time between two backups.
+    PointInTime,
     /// Each broker has four worker threads instead of one.
     FourThreads,
     /// An existing topic is created again.
@@ -96,6 +102,10 @@ pub enum Feature {
     DenyRule,
     /// A broker group is added.
     AddGroup,
+    /// The last broker group is removed. It has no compacted topic, and none that Kafka clients use.
+    RemoveGroup,
+    /// An incremental backup is taken and verified.
+    Backups,
     /// The cluster is restored from a backup that lacks the last seconds.
     Restore,
     /// The cluster is recovered from a survivor that lacks the last seconds.
@@ -113,22 +123,10 @@ pub enum Feature {
 pub type Features = BTreeSet<Feature>;
 
 /// Combinations with a known fault that is not fixed yet. A seed that draws one omits its last feature.
-pub const KNOWN_FAULTS: &[(&[Feature], &str)] = &[
-    (&[Spread, Shares], "a share skips the first messages of a new broker group"),
-    (
-        &[Spread, Keys],
-        "a retry across a spread replaces a newer value, and the new queues get their policy late",
-    ),
-    (&[Spread, CreateAgain], "creating a topic again puts it into other broker groups without its settings"),
-    (
-        &[AddGroup, CreateAgain],
-        "creating a topic again puts it into the new broker group without its settings",
-    ),
-];
+pub const KNOWN_FAULTS: &[(&[Feature], &str)] = &[];
 
 /// Known faults that are so rare that seeds still draw their combinations.
-pub const KNOWN_RACES: &[(&[Feature], &str)] =
-    &[(&[Spread, Grpc], "two attempts of a send that overlap five seconds after a spread are both stored")];
+pub const KNOWN_RACES: &[(&[Feature], &str)] = &[];
 
 const PROTOCOLS: [Feature; 5] = [Grpc, Remoting, Kafka, Mqtt, Http];
 
@@ -157,6 +155,9 @@ impl Feature {
             Retained | Shares | Qos2 | Rebind => &[Mqtt],
             DeadLetters => &[Http],
             Spread => &[TwoGroups, AddGroup],
+            ThreeGroups | OtherNodes => &[TwoGroups],
+            RemoveGroup => &[ThreeGroups, AddGroup],
+            PointInTime => &[Restore],
             _ => &PROTOCOLS,
         }
     }
@@ -168,7 +169,7 @@ impl Feature {
     fn percent(self) -> u64 {
         match self {
             Grpc | Remoting | Kafka | Mqtt | Http | Recalls | Tombstones | Compaction => 70,
-            Spread | Rebind => 40,
+            Spread | Rebind | RemoveGroup => 40,
             _ if self.is_step() => 25,
             _ => 50,
         }

@@ -1,7 +1,7 @@
 //! The steps of a run: administration by the command line, and faults. Each enters its documented effect in the
 //! accounts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use ledgermq_checkers::accounts::{Change, Clients, Effect, Reason};
 use ledgermq_cluster::Member::Broker;
+use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_faultnet::{Dice, Link};
 use tokio::time::sleep;
 
@@ -25,7 +26,8 @@ const HOLD: Duration = Duration::from_millis(2_500);
 /// For a change of a user to reach every node.
 const PROPAGATION: Duration = Duration::from_secs(1);
 const SHORT_RETENTION: Duration = Duration::from_secs(2);
-const NODES: [u64; 3] = [1, 2, 3];
+/// Longer than any writer repeats a send.
+const RETRY_WINDOW: Duration = Duration::from_secs(15);
 
 /// Returns the steps with their earliest times. Each step feature occurs once in every started minute.
 pub fn schedule(context: &Context, duration: Duration) -> Vec<(Duration, Feature)> {
@@ -35,6 +37,7 @@ pub fn schedule(context: &Context, duration: Duration) -> Vec<(Duration, Feature
         let (count, percent) = match feature {
             Feature::AddGroup => (1, 10..40),
             Feature::Spread => (1, 40..90),
+            Feature::RemoveGroup => (1, 70..95),
             _ => (duration.as_secs().div_ceil(60), 10..90),
         };
         let mut time = || duration * (percent.start + dice.below(percent.end - percent.start)) as u32 / 100;
@@ -51,6 +54,10 @@ pub struct Operator {
     /// In each broker group, by topic.
     queues: BTreeMap<&'static str, u64>,
     is_spread: bool,
+    /// The id of the broker group that `remove-group` removes.
+    last_group: u32,
+    /// Counts the restores and recoveries. Each needs a new backup directory.
+    history: u32,
     step_began: Duration,
 }
 
@@ -58,7 +65,17 @@ impl Operator {
     pub fn new(site: Site, context: &Arc<Context>) -> Self {
         let queues = context.topics().iter().map(|topic| (topic.name(), 2)).collect();
         let (dice, is_spread) = (Dice::new(context.seed), !context.has(Feature::Spread));
-        Self { site, context: Arc::clone(context), dice, queues, is_spread, step_began: Duration::ZERO }
+        let last_group = site.groups + u32::from(context.has(Feature::AddGroup));
+        Self {
+            site,
+            context: Arc::clone(context),
+            dice,
+            queues,
+            is_spread,
+            last_group,
+            history: 0,
+            step_began: Duration::ZERO,
+        }
     }
 
     /// Creates the users, topics and consumer groups.
@@ -96,7 +113,7 @@ impl Operator {
         let Broker(leader) = self.site.cluster.wait_leader(1, self.site.shell.timeout).await? else {
             bail!("the leader is not a broker")
         };
-        let node = self.choose(&[1, 2, 3, leader, leader]);
+        let node = self.choose(&[self.site.nodes(), vec![leader; 2]].concat());
         match feature {
             Feature::CreateAgain => self.create(topic).await?,
             Feature::Configure => self.configure(topic).await?,
@@ -108,7 +125,11 @@ impl Operator {
             Feature::Spread => {
                 self.is_spread = true;
                 for topic in self.context.topics() {
-                    self.move_keys(topic, &format!("topic spread {}", topic.name())).await?;
+                    self.move_keys(
+                        topic,
+                        &format!("topic spread {} {}", topic.name(), self.groups_of(topic)),
+                    )
+                    .await?;
                 }
             }
             Feature::Recreate => self.recreate(topic).await?,
@@ -137,11 +158,18 @@ impl Operator {
             }
             Feature::DenyRule => self.deny(topic).await?,
             Feature::AddGroup => self.add_group().await?,
+            Feature::RemoveGroup => self.remove_group().await?,
+            Feature::Backups => {
+                self.back_up().await?;
+                let backup = self.back_up().await?;
+                self.site.shell.run(&["restore", "--check", "--from", &backup]).await?;
+            }
             Feature::Restore => self.restore().await?,
+            Feature::Recover if self.context.has(Feature::OtherNodes) => self.recover(3).await?,
             Feature::Recover => self.recover(node).await?,
             Feature::Kills | Feature::LostDisk => {
                 let is_all = feature == Feature::Kills && self.dice.below(4) == 0;
-                let nodes = if is_all { NODES.to_vec() } else { vec![node] };
+                let nodes = if is_all { self.site.nodes() } else { vec![node] };
                 self.kill(&nodes, feature == Feature::LostDisk)?;
                 self.wait(HOLD / 2).await?;
                 self.start(&nodes)?;
@@ -159,8 +187,19 @@ impl Operator {
         self.site.wait_healthy().await.map(drop)
     }
 
+    /// The options that choose the broker groups of a topic.
+    fn groups_of(&self, topic: Topic) -> String {
+        let cannot_leave = topic == Topic::Table || self.context.kafka_reads(topic);
+        let end = match self.is_spread {
+            false => 2,
+            true if cannot_leave && self.context.has(Feature::RemoveGroup) => self.last_group,
+            true => return String::new(),
+        };
+        Vec::from_iter((1..end).map(|id| format!("--group {}", group_name(id)))).join(" ")
+    }
+
     async fn create(&mut self, topic: Topic) -> anyhow::Result<()> {
-        let (name, group) = (topic.name(), if self.is_spread { "" } else { "--group group-1" });
+        let (name, group) = (topic.name(), self.groups_of(topic));
         self.admin(&format!(
             "topic create {name} --type {} --queues {} {group}",
             topic.message_type(),
@@ -188,17 +227,23 @@ impl Operator {
         Ok(())
     }
 
-    /// Runs a command that changes the queues of a topic. With `kills`, a node may die meanwhile.
+    /// Runs a command that changes the queues of a topic.
     async fn move_keys(&mut self, topic: Topic, command: &str) -> anyhow::Result<()> {
-        let (began, node, after_ms) = (self.context.now(), self.choose(&NODES), self.dice.below(200));
+        let began = self.context.now();
+        self.interruptible(&Vec::from_iter(command.split_whitespace())).await?;
+        self.record(self.since(began, Effect::MovesKeys, topic));
+        Ok(())
+    }
+
+    /// Runs an admin command. With `kills`, a node may die meanwhile.
+    async fn interruptible(&mut self, command: &[&str]) -> anyhow::Result<()> {
+        let (node, after_ms) = (self.choose(&self.site.nodes()), self.dice.below(200));
         let kill = (self.dice.below(2) == 0 && self.context.has(Feature::Kills))
             .then_some(Interruption { node, after_ms });
         let note = kill.map(|_| format!(", while node {node} is killed")).unwrap_or_default();
-        self.context.log("", format!("admin {command}{note}"));
-        self.site.admin_with_kill(&Vec::from_iter(command.split_whitespace()), kill).await?;
-        self.site.wait_healthy().await?;
-        self.record(self.since(began, Effect::MovesKeys, topic));
-        Ok(())
+        self.context.log("", format!("admin {}{note}", command.join(" ")));
+        self.site.admin_with_kill(command, kill).await?;
+        self.site.wait_healthy().await.map(drop)
     }
 
     async fn recreate(&mut self, topic: Topic) -> anyhow::Result<()> {
@@ -282,21 +327,46 @@ impl Operator {
         let id = self.site.groups + 1;
         self.site.cluster.configure_standby_group(id, &group_name(id))?;
         self.context.log("", "the nodes restart one by one");
-        self.site.roll(NODES.map(Broker).into()).await?;
+        self.site.roll(self.site.cluster.brokers().collect()).await?;
         self.admin(&format!("cluster add-group {}", group_name(id))).await?;
         self.site.groups = id;
         Ok(())
     }
 
+    async fn remove_group(&mut self) -> anyhow::Result<()> {
+        let (began, name) = (self.context.now(), group_name(self.last_group));
+        let command = format!("cluster remove-group {name} --retry-window {}s", RETRY_WINDOW.as_secs());
+        self.admin(&format!("{command} --dry-run")).await?;
+        self.site.groups -= 1;
+        self.site.shell.timeout += 2 * RETRY_WINDOW;
+        self.interruptible(&Vec::from_iter(command.split_whitespace())).await?;
+        self.site.shell.timeout -= 2 * RETRY_WINDOW;
+        for topic in self.context.topics() {
+            self.record(self.since(began, Effect::MovesKeys, topic));
+        }
+        self.site.cluster.unconfigure_group(self.last_group)
+    }
+
+    /// Returns the directory.
+    async fn back_up(&mut self) -> anyhow::Result<String> {
+        let backup = self.site.cluster.dir().join(format!("backup-{}", self.history)).display().to_string();
+        self.interruptible(&["backup", "--to", &backup]).await?;
+        Ok(backup)
+    }
+
     async fn restore(&mut self) -> anyhow::Result<()> {
         let began = self.context.now();
-        let backup =
-            self.site.cluster.dir().join(format!("backup-{}", began.as_millis())).display().to_string();
-        self.context.log("", "admin backup");
-        self.site.admin(&["backup", "--to", &backup]).await?;
+        let backup = self.back_up().await?;
         self.wait(HOLD).await?;
-        self.kill(&NODES, true)?;
-        self.begin_history(1, &["restore", "--from", &backup], began).await
+        let (until, mut command) = (SystemClock.now().to_string(), vec!["restore", "--from", &backup]);
+        if self.context.uses(Feature::PointInTime) {
+            self.wait(HOLD / 2).await?;
+            self.back_up().await?;
+            command.extend(["--until", &until]);
+        }
+        self.kill(&self.site.nodes(), true)?;
+        let first = (1..=self.site.groups).map(|id| self.site.cluster.members_of(id)[0]).collect();
+        self.begin_history(first, &command, began).await
     }
 
     async fn recover(&mut self, survivor: u64) -> anyhow::Result<()> {
@@ -305,24 +375,27 @@ impl Operator {
         self.site.wait_healthy().await?;
         self.kill(&[survivor], false)?;
         self.wait(HOLD).await?;
-        self.kill(&Vec::from_iter(NODES.into_iter().filter(|node| *node != survivor)), true)?;
-        self.begin_history(survivor, &["recover", "--yes"], began).await
+        self.kill(&Vec::from_iter(self.site.nodes().into_iter().filter(|node| *node != survivor)), true)?;
+        self.begin_history([survivor].into(), &["recover", "--yes"], began).await
     }
 
-    /// Runs an offline command on the first node of a history that may lack everything since `lost_from`.
+    /// Runs an offline command on the first nodes of a history that may lack everything since `lost_from`.
     async fn begin_history(
         &mut self,
-        first: u64,
+        first: BTreeSet<u64>,
         command: &[&str],
         lost_from: Duration,
     ) -> anyhow::Result<()> {
-        self.context.log("", format!("{} on node {first}", command[0]));
-        let config = self.site.cluster.config_path(Broker(first)).display().to_string();
-        self.site.shell.run(&[command, &["--config", &config]].concat()).await?;
+        for node in &first {
+            self.context.log("", format!("{} on node {node}", command[0]));
+            let config = self.site.cluster.config_path(Broker(*node)).display().to_string();
+            self.site.shell.run(&[command, &["--config", &config]].concat()).await?;
+        }
+        self.history += 1;
         self.record(Change::new(Effect::Ends(Reason::LostTail), None, self.until_now(lost_from)));
         self.context.has_new_history.store(true, Ordering::Relaxed);
-        let mut nodes = NODES;
-        nodes.sort_by_key(|node| *node != first);
+        let mut nodes = self.site.nodes();
+        nodes.sort_by_key(|node| !first.contains(node));
         self.start(&nodes)
     }
 
@@ -330,7 +403,7 @@ impl Operator {
         self.context.log("", format!("the links of node {node} are slow for {:?}", 2 * HOLD));
         let (host, mut links) = (self.site.cluster.host(Broker(node))?, self.site.cluster.links()?);
         let slow = Link { delay: Duration::from_millis(150), bytes_per_second: 100_000, ..Link::default() };
-        let hosts = Vec::from_iter(0..=NODES.len());
+        let hosts = Vec::from_iter(0..=self.site.nodes().len());
         for other in hosts.iter().copied().filter(|other| *other != host) {
             links.set(&[(host, other, slow), (other, host, slow)])?;
         }

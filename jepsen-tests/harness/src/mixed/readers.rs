@@ -52,7 +52,7 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     if context.has(Remoting) {
         tasks.spawn(run(RemotingReader::default(), subscribe(Remoting, READER, Order::Queue)));
     }
-    if context.has(Kafka) {
+    if context.kafka_reads(topic) {
         tasks.spawn(run(KafkaReader::default(), subscribe(Kafka, READER, Order::Queue)));
     }
     if topic.is_bound() && context.has(Mqtt) {

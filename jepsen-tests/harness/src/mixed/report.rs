@@ -100,7 +100,7 @@ impl Pairs {
         for (heading, known) in
             [("known faults, which no seed draws:", KNOWN_FAULTS), ("known races:", KNOWN_RACES)]
         {
-            lines.push(heading.to_owned());
+            lines.extend(known.first().map(|_| heading.to_owned()));
             lines.extend(known.iter().map(|(features, fault)| format!("  {}: {fault}", list(*features))));
         }
         lines

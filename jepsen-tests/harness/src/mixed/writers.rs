@@ -149,6 +149,10 @@ impl<W: Writer> Application<W> {
     /// Returns whether the send was acknowledged.
     async fn publish(&mut self, request: Request) -> bool {
         if !self.send(&request).await {
+            if self.actor.protocol == Remoting && self.actor.context.has(Feature::RemoveGroup) {
+                // The queues of these keys may be closed for good.
+                self.keys = self.keys.map(|key| key + self.keys.len());
+            }
             return false;
         }
         self.settle(&request, Outcome::Acknowledged);

@@ -276,7 +276,7 @@ impl Site {
         id: u32,
         goals: &mut BTreeMap<(u32, u64), u64>,
     ) -> anyhow::Result<()> {
-        let (name, nodes) = (group_name(id), self.nodes());
+        let (name, nodes) = (group_name(id), self.cluster.members_of(id));
         let group = status.groups.iter().find(|group| group.id == id);
         let group = group.with_context(|| format!("the status has no {name}"))?;
         let replica = |node| group.replicas.iter().find(|replica| replica.node == node && replica.reachable);
