@@ -39,6 +39,7 @@ def arguments():
     parser.add_argument("--pause-ms", type=float, default=5)
     parser.add_argument("--body-bytes", type=int, default=256)
     parser.add_argument("--consumer", choices=["simple", "push", "none"], default="push")
+    parser.add_argument("--fifo", action="store_true", help="each producer has one message group")
     parser.add_argument("--tls", action="store_true")
     return parser.parse_args()
 
@@ -58,6 +59,8 @@ def produce(args, index, stop):
         message = Message()
         message.topic = args.topic
         message.body = number.encode() + b"." * args.body_bytes
+        if args.fifo:
+            message.message_group = f"producer-{index}"
         record(e="invoke", n=number)
         try:
             receipt = producer.send(message)

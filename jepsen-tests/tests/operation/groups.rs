@@ -169,3 +169,84 @@ async fn topics_spread_over_a_new_group_with_their_order_and_without_repeats() -
     tokio::time::timeout(2 * WITHIN, receive_in_order(&client, steps)).await??;
     bed.passed().await
 }
+
+/// Waits until no node leads two broker groups more than another member of one of them.
+async fn is_balanced(bed: &mut Bed, groups: usize) -> Result<()> {
+    eventually(async || {
+        let status = bed.cluster.status().await?;
+        let active = Vec::from_iter(status.groups.iter().filter(|group| !group.standby));
+        let leaders = Vec::from_iter(active.iter().map(|group| group.leader));
+        let led = |node| leaders.iter().filter(|leader| **leader == node).count();
+        ensure!(leaders.len() == groups && led(0) == 0, "the leaders are {leaders:?}");
+        for group in active {
+            ensure!(
+                group.replicas.iter().all(|other| led(group.leader) < led(other.node) + 2),
+                "the leaders are {leaders:?}"
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_nodes_grow_to_six_with_four_groups_and_one_group_is_removed_under_load() -> Result<()> {
+    const TOPICS: [(&str, &str); 2] = [("normal", "--producers 2"), ("fifo", "--producers 12 --fifo")];
+    let python = interpreter()?.context("this test needs python3")?;
+    let mut bed = Bed::make(|plan| plan.tolerate_pauses()).await?;
+    let (endpoints, mut loads) = (bed.cluster.nameserver_access_points(), Vec::new());
+    bed.admin(&["group", "set", "fifo", "--fifo", "true"])?;
+    for (topic, options) in TOPICS {
+        bed.admin(&["topic", "create", topic, "--type", topic, "--queues", "2"])?;
+        let arguments =
+            format!("--endpoints {endpoints} --topic {topic} --group {topic} --pause-ms 1500 {options}");
+        let stderr = bed.cluster.dir().join(format!("{topic}.stderr"));
+        loads.push(RecordedProcess::python(
+            &python,
+            "load.py",
+            &Vec::from_iter(arguments.split(' ')),
+            &stderr,
+        )?);
+    }
+    for (id, node, others) in [(2, 4, [2, 3]), (3, 5, [2, 4]), (4, 6, [2, 5])] {
+        loads.iter().try_for_each(|load| load.wait_acks(6, WITHIN))?;
+        let name = format!("group-{id}");
+        bed.cluster.start_with_group(node, Broker(node - 1), (id, &name), &others)?;
+        for other in others {
+            bed.restart(Broker(other)).await?;
+        }
+        bed.cluster.wait_ready(WITHIN).await?;
+        bed.admin_at(&bed.cluster.access_point(Broker(node))?, &["cluster", "add-group", &name])?;
+        for (topic, _) in TOPICS {
+            // On a busy machine the operation outlasts the command.
+            eventually(async || bed.admin(&["topic", "spread", topic])).await?;
+        }
+    }
+    for (topic, _) in TOPICS {
+        eventually(async || {
+            let stored = stored(&bed, topic)?;
+            ensure!(stored.values().filter(|count| **count > 0).count() == 4, "{topic}: {stored:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    is_balanced(&mut bed, 4).await?;
+    bed.admin(&["cluster", "remove-group", "group-3", "--retry-window", "10s", "--yes"])?;
+    is_balanced(&mut bed, 3).await?;
+
+    for ((topic, _), mut load) in TOPICS.into_iter().zip(loads) {
+        ensure!(stored(&bed, topic)?.keys().eq(["group-1", "group-2", "group-4"]));
+        load.wait_acks(20, WITHIN)?;
+        load.drain(2 * WITHIN)?;
+        let (events, mut next) = (load.finish()?, BTreeMap::new());
+        let verdict = judge(&events);
+        ensure!(verdict.is_clean(), "{topic}: {verdict:?}");
+        for event in events.iter().filter(|event| topic == "fifo" && event.e == "got") {
+            let (key, step) = event.n.as_ref().and_then(|n| n.split_once('-')).context("a number")?;
+            let (next, step) = (next.entry(key).or_insert(0), step.parse::<u32>()?);
+            ensure!(step <= *next, "message group {key}: {step} came before {next}");
+            *next = (*next).max(step + 1);
+        }
+    }
+    bed.passed().await
+}
