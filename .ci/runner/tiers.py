@@ -87,6 +87,7 @@ NOT_IN_GATE = {
         "jepsen-tests/chaos",
         "jepsen-tests/chaos_suite",
         "jepsen-tests/fuzz/coverage",
+        "jepsen-tests/sim/seeds::*_after_every_step",
         "jepsen-tests/sim/seeds::*_is_detected",
         "jepsen-tests/sim/seeds::*_is_noticed",
         "jepsen-tests/sim/seeds::fresh_seeds_pass",

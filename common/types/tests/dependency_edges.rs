@@ -54,7 +54,7 @@ const ALLOWED: &str = "
     bench: mqtt common client proto records remoting remoting-client;
     ledgermq: admin backup common proto client broker nameserver gateway bench cluster faultfs harness migration
         remoting-client;
-    sim: common peers proto raft-store records state edge broker;
+    sim: common peers proto raft-store records state edge admin broker;
     fuzz: common proto filter raft-store remoting kafka mqtt records state edge grpc http broker-config nameserver;
     jepsen-tests: common client checkers cluster harness;
 ";

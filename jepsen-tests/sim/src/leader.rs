@@ -303,7 +303,7 @@ impl Connect for NoWay {
     }
 }
 
-fn settings(node: usize, plan: &Plan) -> Settings {
+pub fn settings(node: usize, plan: &Plan) -> Settings {
     Settings {
         auto_create_topics: true,
         default_queues: plan.queues,

@@ -30,8 +30,10 @@
 //! | `oracle`, `model` | what may not happen |
 //! | `audit` | looks into disks and replicas |
 //! | `defect` | broken builds that must be detected |
+//! | `cluster` | several broker groups, with a crash after each step of each operation |
 
 mod audit;
+pub mod cluster;
 pub mod defect;
 mod files;
 mod front;

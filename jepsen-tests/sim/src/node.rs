@@ -42,7 +42,7 @@ use crate::oracle::Oracle;
 use crate::plan::{NODES, Plan};
 use crate::workload::{FRONT_PORT, host_name, node_number};
 
-const PEER_PORT: u16 = 9001;
+pub const PEER_PORT: u16 = 9001;
 pub const GROUP: GroupId = GroupId(7);
 pub const CLUSTER: &str = "simulated";
 /// A digest of the state is compared behind every entry whose index this divides.
@@ -385,7 +385,7 @@ async fn serve_peers(peers: PeerServer, network: Network, host: String) {
 
 type Accepted = std::io::Result<crate::network::SimStream>;
 
-fn accept_all(listener: TcpListener, network: Network, host: String) -> mpsc::Receiver<Accepted> {
+pub fn accept_all(listener: TcpListener, network: Network, host: String) -> mpsc::Receiver<Accepted> {
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
         while let Ok((stream, peer)) = listener.accept().await {

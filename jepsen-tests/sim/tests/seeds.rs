@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use ledgermq_sim::cluster::{self, Crash, Victim};
 use ledgermq_sim::defect::{DEVICES, Defect, PRODUCT, RECORD_BATCHES, STORE};
 use ledgermq_sim::oracle::Tallies;
 use ledgermq_sim::plan::Plan;
@@ -364,6 +365,29 @@ fn fresh_seeds_pass() {
         if started.elapsed() >= Duration::from_secs(seconds) {
             eprintln!("{} fresh seeds in {:.1} s", seed - first + 1, started.elapsed().as_secs_f64());
             return;
+        }
+    }
+}
+
+#[test]
+fn several_groups_finish_their_operations_after_a_power_failure() {
+    let report = cluster::run(1, Crash { after_step: 2, victim: Victim::All }).unwrap();
+    assert!(report.crashes.len() == 12 && report.cuts > 0, "{report:?}");
+}
+
+/// `LEDGERMQ_SIM_STEP=n` runs only that step. Three consecutive values of `LEDGERMQ_SIM_SEED` give each step every
+/// victim.
+#[test]
+fn several_groups_survive_a_crash_after_every_step() {
+    for step in number("LEDGERMQ_SIM_STEP").map_or(1..=u64::MAX, |step| step..=step) {
+        let seed = number("LEDGERMQ_SIM_SEED").unwrap_or(0) * 100 + step;
+        let victim = [Victim::Leader, Victim::Requester, Victim::All][(seed % 3) as usize];
+        let run = || cluster::run(seed, Crash { after_step: step as usize, victim }).unwrap();
+        let report = run();
+        println!("step {step}, {victim:?}: {report:?}");
+        assert!(step != 3 || report == run(), "the run does not replay");
+        if report.crashes.is_empty() {
+            break;
         }
     }
 }

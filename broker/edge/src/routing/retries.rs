@@ -24,7 +24,6 @@ use ledgermq_common::{FeatureLevel, GroupName, NodeId, Term};
 use ledgermq_proto::forward::LeadersResponse;
 use ledgermq_proto::raft::GroupIdentity;
 use parking_lot::Mutex;
-use rand::Rng as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +59,8 @@ pub struct GroupCaller {
     leaders: Arc<LeaderTable>,
     /// Groups whose members are being asked for the leader right now.
     probing: Arc<Mutex<BTreeSet<GroupName>>>,
+    /// Staggers the retries without random numbers, so that a simulation replays.
+    pauses: AtomicU64,
     stopping: CancellationToken,
 }
 
@@ -84,7 +85,7 @@ impl GroupCaller {
         stopping: CancellationToken,
     ) -> Self {
         let leaders = Arc::new(LeaderTable::new(local.clone()));
-        Self { local, topology, links, leaders, probing: Arc::default(), stopping }
+        Self { local, topology, links, leaders, probing: Arc::default(), pauses: AtomicU64::new(0), stopping }
     }
 
     pub fn leaders(&self) -> &Arc<LeaderTable> {
@@ -330,7 +331,8 @@ impl GroupCaller {
     }
 
     async fn pace(&self, news: &mut News, until: Instant) {
-        let pause = Duration::from_millis(rand::rng().random_range(PACE_MS_MIN..=PACE_MS_MAX));
+        let stagger = self.pauses.fetch_add(7, Ordering::Relaxed) % (PACE_MS_MAX - PACE_MS_MIN + 1);
+        let pause = Duration::from_millis(PACE_MS_MIN + stagger);
         tokio::select! {
             () = news.arrives() => {}
             () = sleep_until(until.min(Instant::now() + pause)) => {}

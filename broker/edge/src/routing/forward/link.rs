@@ -315,8 +315,8 @@ impl Session {
     fn end(&self) {
         let mut waiting = self.waiting.lock();
         self.ended.store(true, Ordering::Release);
-        // Dropping the senders wakes every caller.
-        waiting.clear();
+        // Dropping the senders wakes every caller, in the order of their requests.
+        drop(BTreeMap::from_iter(waiting.drain()));
     }
 }
 

@@ -1,0 +1,165 @@
+//! A broker process with several replicas, and the disk that outlives it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use ledgermq_broker::execution::{
+    self, Beside, Executor, HostedGroup, Parts, Settings, Waiters, WakeLongPolls,
+};
+use ledgermq_common::clock::Clock as _;
+use ledgermq_common::{GroupId, NodeId};
+use ledgermq_edge::Edge;
+use ledgermq_edge::routing::forward::server::forward_service;
+use ledgermq_raft_store::group::{Environment, GroupConfig, Member, Retention, Timings};
+use ledgermq_raft_store::io::{Disk as _, SimulatedDisk};
+use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
+use ledgermq_raft_store::{Group, PeerServer};
+use ledgermq_state::{BrokerState, CheckpointMode, StateConfig};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_stream::wrappers::ReceiverStream;
+use turmoil::net::TcpListener;
+
+use super::topology::{Phase, SimTopology};
+use super::witness::{TrueClock, Witnessed};
+use super::{Cluster, GROUPS, TICK_MS, group_name};
+use crate::leader::settings;
+use crate::network::SimConnect;
+use crate::node::{CLUSTER, PEER_PORT, accept_all, peer_address};
+use crate::plan::Plan;
+use crate::workload::{host_name, node_number};
+
+pub struct Node {
+    pub disk: SimulatedDisk,
+    /// What it has learned about the last broker group. It is durable, like the cluster map.
+    pub last_group: Arc<Mutex<Phase>>,
+    life: Mutex<Option<(Handle, Life)>>,
+}
+
+#[derive(Clone)]
+pub struct Life {
+    pub edge: Edge,
+    pub executor: Arc<Executor>,
+}
+
+impl Node {
+    pub fn new(seed: u64, index: usize) -> Self {
+        Self {
+            disk: SimulatedDisk::new(seed << 8 | index as u64),
+            last_group: Arc::default(),
+            life: Mutex::default(),
+        }
+    }
+
+    pub fn forget_life(&self) {
+        *self.life.lock() = None;
+    }
+
+    pub fn replica(&self, group: u32) -> Option<Arc<HostedGroup>> {
+        self.life.lock().as_ref()?.1.executor.group(&group_name(group))
+    }
+
+    /// Runs a request in the process, as a front does. It fails if the process dies first.
+    pub async fn call<T: Send + 'static, F>(&self, request: impl FnOnce(Life) -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = anyhow::Result<T>> + Send + 'static,
+    {
+        let Some((runtime, life)) = self.life.lock().clone() else { bail!("the node is down") };
+        let task = runtime.spawn(request(life));
+        // Polled, because a crash would wake the callers in no fixed order.
+        while !task.is_finished() {
+            tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+        }
+        task.await.context("the node crashed")?
+    }
+}
+
+pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
+    let (peers, stopping) = (PeerServer::new(), watch::Sender::new(false));
+    let connect = Arc::new(SimConnect { network: cluster.network.clone(), host: host_name(index) });
+    let executor = Arc::new(Executor::new(NodeId(node_number(index)), Vec::new(), Arc::default()));
+    let topology = SimTopology::start(&cluster, index, &executor);
+    let edge = Edge::new(executor.clone(), topology, connect.clone(), Arc::new(TrueClock));
+    for (id, members) in GROUPS.into_iter().filter(|(_, members)| members.contains(&index)) {
+        let waiters = Arc::new(Waiters::new(Arc::default()));
+        let config =
+            StateConfig { group: GroupId(id), directory: None, checkpoints: CheckpointMode::OnDemand };
+        let state = BrokerState::open(config, Arc::new(WakeLongPolls(Arc::clone(&waiters))))?;
+        let machine = Witnessed {
+            node: index,
+            group: id,
+            state: Arc::clone(&state),
+            witness: Arc::clone(&cluster.witness),
+        };
+        let disk = cluster.nodes[index].disk.clone();
+        disk.create_directory(Path::new("/data"))?;
+        let environment = Environment {
+            disk: Arc::new(disk),
+            writer: WriterSpawn::Task { latency: Arc::new(|| Duration::from_millis(1)) },
+            connect: connect.clone(),
+            proposers: None,
+            seed: (cluster.seed ^ TrueClock.now().get()) << 8 | u64::from(id) << 4 | index as u64,
+        };
+        let group = Group::open(group_config(id, members, index), Arc::new(machine), environment).await?;
+        peers.add(&group);
+        let hosted = HostedGroup::new(Parts {
+            name: group_name(id),
+            records: Arc::new(group.clone()),
+            group,
+            state,
+            waiters,
+            clock: Arc::new(TrueClock),
+            beside: Beside::InPlace,
+            settings: Settings {
+                auto_create_topics: false,
+                log_room_min_bytes: 0,
+                ..settings(index, &Plan::draw(0))
+            },
+            metrics: Arc::default(),
+            quotas: Arc::default(),
+            stopping: stopping.subscribe(),
+        });
+        hosted.begin();
+        let weak = || Arc::downgrade(&hosted);
+        tokio::spawn(execution::grow_topics(weak(), edge.clone()));
+        tokio::spawn(execution::keep_directory(weak(), edge.clone()));
+        tokio::spawn(execution::leave_cluster(weak(), edge.clone()));
+        tokio::spawn(execution::keep_cuts(weak(), edge.clone(), Duration::from_secs(1)));
+        executor.add(hosted);
+    }
+    let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
+    let incoming = ReceiverStream::new(accept_all(listener, cluster.network.clone(), host_name(index)));
+    let server =
+        PeerServer::transport().add_service(peers.service()).add_service(forward_service(executor.clone()));
+    *cluster.nodes[index].life.lock() = Some((Handle::current(), Life { edge, executor }));
+    Ok(server.serve_with_incoming(incoming).await?)
+}
+
+fn group_config(id: u32, members: [usize; 3], index: usize) -> GroupConfig {
+    GroupConfig {
+        cluster: CLUSTER.to_owned(),
+        group: GroupId(id),
+        name: group_name(id).to_string(),
+        node: NodeId(node_number(index)),
+        members: members
+            .map(|node| Member { node: NodeId(node_number(node)), peer_addr: peer_address(node) })
+            .into(),
+        // Heartbeats would take much of the time of a run.
+        timings: Timings {
+            heartbeat_interval_ms: 300,
+            election_timeout_ms_min: 750,
+            election_timeout_ms_max: 1_200,
+            ..Timings::default()
+        },
+        retention: Retention::default(),
+        store: StoreConfig {
+            segment_bytes: 64 << 10,
+            fill_ahead_bytes: 16 << 10,
+            replica_if_new: ReplicaId(u64::from(id) << 4 | node_number(index)),
+            ..StoreConfig::in_directory(PathBuf::from(format!("/data/{id}")))
+        },
+    }
+}
