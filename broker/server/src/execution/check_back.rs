@@ -417,6 +417,8 @@ pub async fn check_transactions(hosted: Weak<HostedGroup>) {
         }
         if leads {
             look(&hosted).await;
+        } else {
+            hosted.sleep_until_leading().await;
         }
     }
 }

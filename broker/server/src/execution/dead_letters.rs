@@ -51,6 +51,7 @@ pub async fn bury_exhausted(hosted: Weak<HostedGroup>) {
         look.tick().await;
         let Some(hosted) = hosted.upgrade() else { return };
         if !hosted.leads() {
+            hosted.sleep_until_leading().await;
             continue;
         }
         let letters_max = hosted.settings.entry_limits.letters;

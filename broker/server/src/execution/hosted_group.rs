@@ -279,6 +279,13 @@ impl HostedGroup {
         self.raft_leadership.borrow().is_leader_ready
     }
 
+    /// Gives up this reference, and sleeps until the replica leads or has stopped.
+    pub(super) async fn sleep_until_leading(self: Arc<Self>) {
+        let mut leadership = self.raft_leadership();
+        drop(self);
+        drop(leadership.wait_for(|now| now.is_leader_ready).await);
+    }
+
     /// To a new receiver the state of now is news, so a change just before this call is never missed. A loop keeps
     /// one receiver: with a new one in each round it would never wait.
     pub fn raft_leadership(&self) -> watch::Receiver<ledgermq_raft_store::Leadership> {
