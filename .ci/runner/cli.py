@@ -60,7 +60,7 @@ def select(tests: list[Test], arguments: argparse.Namespace, history: History) -
 def main() -> int:
     arguments = parse_arguments()
     history = History(CACHE / "runs")
-    tests = select(catalog.build(), arguments, history)
+    tests = select(tiers.with_variants(catalog.build()), arguments, history)
     if arguments.list:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         sys.stdout.writelines(f"{test.id}\n" for test in tests)

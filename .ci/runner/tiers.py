@@ -3,7 +3,7 @@
 A name is a prefix of `DIRECTORY/TARGET::MODULE::TEST`, and may contain `*`. Each name must match a test.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
 from .catalog import Test
@@ -77,6 +77,7 @@ NOT_IN_GATE = {
         "jepsen-tests/faultnet/namespaces",
         "jepsen-tests/operation::deployment",
     ],
+    "repeats a client suite with three broker groups": ["*::three_groups"],
     "needs the binary of an earlier release": [
         "jepsen-tests/upgrade::*_is_rolled_to_*",
         "jepsen-tests/upgrade::*_of_both_releases_*",
@@ -112,8 +113,18 @@ CPU_BOUND = [
 CONTAINERS = ["jepsen-tests/compose"]
 # Started first in their phase, so that none of them runs alone at its end.
 LONG = ["doc", "jepsen-tests/chaos_suite", "jepsen-tests/fuzz/coverage", "jepsen-tests/sim/seeds"]
+# The client suites. Each of their tests runs a second time, as `TEST::three_groups`.
+THREE_GROUPS = [
+    "broker/server/broker::http_api::failover",
+    "broker/server/broker::http_api::manual",
+    "broker/server/broker::mqtt::other_protocols",
+    "jepsen-tests/leader_faults::kafka_clients",
+    "jepsen-tests/official_sdks",
+    "jepsen-tests/operation::mqtt_clients::mqtt_clients_work_*",
+    "jepsen-tests/rocketmq_4::tools_and_clients_*",
+]
 EXCLUDED = [name for names in NOT_IN_GATE.values() for name in names]
-ALL_NAMES = EXCLUDED + NOT_QUICK + CPU_BOUND + CONTAINERS + LONG
+ALL_NAMES = EXCLUDED + NOT_QUICK + CPU_BOUND + CONTAINERS + LONG + THREE_GROUPS
 
 
 def matches(test: Test, names: list[str]) -> bool:
@@ -122,6 +133,14 @@ def matches(test: Test, names: list[str]) -> bool:
 
 def unmatched(tests: list[Test], names: list[str]) -> list[str]:
     return [name for name in names if not any(matches(test, [name]) for test in tests)]
+
+
+def with_variants(tests: list[Test]) -> list[Test]:
+    return tests + [
+        replace(test, name=f"{test.name}::three_groups", command=["env", "LEDGERMQ_TEST_GROUPS=3", *test.command])
+        for test in tests
+        if matches(test, THREE_GROUPS)
+    ]
 
 
 def in_gate(test: Test) -> bool:

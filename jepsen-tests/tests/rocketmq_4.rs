@@ -97,19 +97,20 @@ async fn tools_and_clients_of_rocketmq_4_go_on_whoever_lives() -> Result<()> {
     let servers =
         format!("{};{}", bed.cluster.nameserver_access_points(), bed.cluster.remoting_nameservers());
 
+    let groups = Vec::from_iter(bed.cluster.status().await?.groups.into_iter().map(|group| group.name));
     let mut mqadmin = Mqadmin::start(&installed, &servers)?;
     for topic in TOPICS {
         let made = mqadmin.run(&["updateTopic", "-c", "ledgermq", "-t", topic, "-r", "4", "-w", "4"])?;
-        ensure!(made.matches("create topic to").count() == 2, "{made}");
+        ensure!(made.matches("create topic to").count() == groups.len(), "{made}");
     }
     let before = addresses(&mqadmin.run(&["topicRoute", "-t", TOPIC])?);
     let names: Vec<_> = before.iter().map(|(name, _)| name.as_str()).collect();
-    ensure!(names == ["group-1", "group-2"], "{before:?}");
+    ensure!(names == groups, "{before:?}");
     ensure!(before[0].1 != before[1].1, "a producer that loses one has another: {before:?}");
     let clusters = mqadmin.run(&["clusterList"])?;
     ensure!(clusters.contains("LedgerMQ_") && !clusters.contains("Exception"), "{clusters}");
     let status = mqadmin.run(&["topicStatus", "-t", TOPIC])?;
-    ensure!(status.matches("group-").count() == 8, "{status}");
+    ensure!(status.matches("group-").count() == 4 * groups.len(), "{status}");
     for (name, address) in &before {
         let rows: Vec<_> = clusters.lines().filter(|line| line.contains(name.as_str())).collect();
         ensure!(rows.len() > 1, "the members of {name}: {clusters}");
@@ -169,10 +170,10 @@ async fn tools_and_clients_of_rocketmq_4_go_on_whoever_lives() -> Result<()> {
     let faults = clients.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
     ensure!(faults.is_empty(), "{faults:#?}");
     let progress = mqadmin.run(&["consumerProgress", "-g", "remoting-java-readers"])?;
-    ensure!(progress.matches("group-").count() == 8, "{progress}");
+    ensure!(progress.matches("group-").count() == 4 * groups.len(), "{progress}");
     let reset = ["resetOffsetByTime", "-g", "remoting-java-readers", "-t", OF_CLIENT, "-s", "0"];
     let reset = mqadmin.run(&reset)?;
-    ensure!(reset.matches("group-").count() == 8, "{reset}");
+    ensure!(reset.matches("group-").count() == 4 * groups.len(), "{reset}");
     bed.passed().await
 }
 
