@@ -1,5 +1,6 @@
 //! Topics that clients create: by their first send, or with a number of partitions.
 
+use futures_util::future::try_join_all;
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::topic_config::Values;
 use ledgermq_common::{GroupId, GroupName, TopicName};
@@ -132,9 +133,10 @@ impl Metadata {
         plan: &Plan,
         dry_run: bool,
     ) -> Result<(), Refused> {
-        for (group, kind) in part_requests(cluster, name, plan, dry_run) {
-            self.catalog_call(&group, context, kind).await?;
-        }
-        Ok(())
+        let requests = part_requests(cluster, name, plan, dry_run);
+        let calls = Vec::from_iter(
+            requests.iter().map(|(group, kind)| self.catalog_call(group, context, kind.clone())),
+        );
+        try_join_all(calls).await.map(drop)
     }
 }

@@ -9,8 +9,9 @@
 //! The entry that completes an operation lists the parts as their leaders report them.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use ledgermq_common::{GroupId, GroupName, TopicName};
 use ledgermq_proto::admin::catalog_operation::Change;
 use ledgermq_proto::admin::directory_operation::{Complete, Kind};
@@ -20,8 +21,9 @@ use ledgermq_proto::admin::{
     CatalogEntry, DescribeGrowth, GroupOperationResult, GroupQueues, GroupState, GrowTopic, OpenOperation,
     OperationFence, OperationSubject, StampedPart,
 };
-use ledgermq_proto::forward::OperationPlan;
+use ledgermq_proto::forward::forward_request::Request;
 use ledgermq_proto::forward::operation_plan::{Resize, Step};
+use ledgermq_proto::forward::{ForwardRequest, OperationPlan};
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
@@ -50,6 +52,20 @@ pub(super) fn plan_of(operation: &OpenOperation) -> Result<OperationPlan, Refuse
             format!("the plan of operation {} is malformed: {error}", operation.id),
         )
     })
+}
+
+/// Whether two consecutive steps are the same kind of request to different broker groups. The names must rise, so that
+/// no group is twice in a series of them.
+fn may_overlap(one: &Step, next: &Step) -> bool {
+    let kind = |of: &ForwardRequest| {
+        let operation =
+            if let Some(Request::Operation(of)) = &of.request { of.operation.as_ref() } else { None };
+        (of.request.as_ref().map(discriminant), operation.map(discriminant))
+    };
+    one.request
+        .as_ref()
+        .zip(next.request.as_ref())
+        .is_some_and(|(one, next)| one.group < next.group && kind(one) == kind(next))
 }
 
 fn is_temporary(refused: &Refused) -> bool {
@@ -143,20 +159,27 @@ impl Metadata {
         fence: &OperationFence,
         plan: &OperationPlan,
     ) -> Result<(Option<Refused>, u64), Refused> {
-        for (number, step) in (1..).zip(&plan.steps) {
-            let fenced =
-                context.on_condition(Condition::Step(OperationFence { step: number, ..fence.clone() }));
-            match self.execute_step(&fenced, subject, step).await {
-                // The reason is recorded only if the operation is still open.
-                Ok(Some(Answered::Directory(page)))
-                    if page.superseded_by > fence.operation || page.superseded_at >= GIVE_UP_STEP =>
-                {
-                    let why = "a broker group no longer accepts the steps of this change; retry";
-                    return Ok((Some(Refused::new(Code::HaNotAvailable, why)), page.superseded_by));
+        let mut numbers = 1..;
+        for wave in plan.steps.chunk_by(|one, next| !subject.topic.is_empty() && may_overlap(one, next)) {
+            let mut calls = Vec::new();
+            for (step, number) in wave.iter().zip(&mut numbers) {
+                let fenced =
+                    context.on_condition(Condition::Step(OperationFence { step: number, ..fence.clone() }));
+                calls.push(async move { self.execute_step(&fenced, subject, step).await });
+            }
+            for result in join_all(calls).await {
+                match result {
+                    // The reason is recorded only if the operation is still open.
+                    Ok(Some(Answered::Directory(page)))
+                        if page.superseded_by > fence.operation || page.superseded_at >= GIVE_UP_STEP =>
+                    {
+                        let why = "a broker group no longer accepts the steps of this change; retry";
+                        return Ok((Some(Refused::new(Code::HaNotAvailable, why)), page.superseded_by));
+                    }
+                    Ok(_) => {}
+                    Err(refused) if is_temporary(&refused) => return Err(refused),
+                    Err(refused) => return Ok((Some(refused), 0)),
                 }
-                Ok(_) => {}
-                Err(refused) if is_temporary(&refused) => return Err(refused),
-                Err(refused) => return Ok((Some(refused), 0)),
             }
         }
         Ok((None, 0))
