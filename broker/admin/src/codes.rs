@@ -39,6 +39,7 @@ codes! {
     Problem, FINDINGS:
     NoLeader "no_leader",
     GroupUnavailable "group_unavailable",
+    GroupMissing "group_missing",
     CommitStalled "commit_stalled",
     DiskFull "disk_full",
     LogDiverged "log_diverged",
@@ -70,6 +71,7 @@ codes! {
     SettingInactive "setting_inactive",
     UpgradePending "upgrade_pending",
     GroupStandby "group_standby",
+    GroupLeaving "group_leaving",
     SingleReplica "single_replica",
 }
 
@@ -147,6 +149,7 @@ impl Problem {
         let severity = match self {
             Self::NoLeader
             | Self::GroupUnavailable
+            | Self::GroupMissing
             | Self::CommitStalled
             | Self::DiskFull
             | Self::LogDiverged
@@ -155,6 +158,7 @@ impl Problem {
             | Self::SettingInactive
             | Self::UpgradePending
             | Self::GroupStandby
+            | Self::GroupLeaving
             | Self::SingleReplica => Severity::Notice,
             _ => Severity::Warning,
         };

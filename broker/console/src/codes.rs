@@ -164,6 +164,14 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "Broker 组 {group} 的所有成员都已支持特性级别 {count}，但尚未启用。",
             "确认不再需要降级后，执行 `ledgermq admin cluster upgrade {group}`。"
         ),
+        Problem::GroupMissing => texts!(
+            "Broker 组 {group} 属于本集群，但节点 {node} 不知道该组。",
+            "请将其加回配置。如需移除，请执行 `ledgermq admin cluster remove-group`。"
+        ),
+        Problem::GroupLeaving => texts!(
+            "Broker 组 {group} 正在移除。",
+            "`ledgermq admin cluster remove-group {group} --dry-run` 可显示其等待的事项。"
+        ),
         Problem::GroupStandby => texts!(
             "Broker 组 {group} 处于待命状态，未对外服务。",
             "请在它的任一节点上执行 `ledgermq admin cluster add-group {group}`。"

@@ -54,7 +54,8 @@ impl Edge {
         let producer = Producer::new(router.clone(), metadata.clone(), clients.clone());
         let consumer = Consumer::new(router.clone(), metadata.clone(), clients.clone());
         let kafka = Kafka::new(router.clone());
-        let mqtt = Mqtt::new(router.clone(), clients.clone(), producer.clone(), consumer.clone());
+        let mqtt =
+            Mqtt::new(router.clone(), metadata.clone(), clients.clone(), producer.clone(), consumer.clone());
         Self(Arc::new(Parts { router, metadata, clients, producer, consumer, kafka, mqtt }))
     }
 

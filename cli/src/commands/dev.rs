@@ -106,7 +106,6 @@ async fn add_standby_groups(cluster: &mut Cluster) -> anyhow::Result<()> {
             Ok(_) => output::note(format_args!(
                 "added {name}; `ledgermq admin topic spread` extends a topic to it"
             )),
-            // A group that was removed also stands by.
             Err(error) => output::note(format_args!("continuing without {name}: {error}")),
         }
     }

@@ -176,6 +176,14 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             format!("All members of broker group {group} support feature level {count}, which is not enabled yet."),
             format!("When you no longer need to downgrade, run `ledgermq admin cluster upgrade {group}`."),
         ),
+        Problem::GroupMissing => (
+            format!("Broker group {group} is a part of the cluster, but node {node} does not know it."),
+            "Put it back into the configuration. `ledgermq admin cluster remove-group` removes a group.".to_owned(),
+        ),
+        Problem::GroupLeaving => (
+            format!("Broker group {group} is being removed."),
+            format!("`ledgermq admin cluster remove-group {group} --dry-run` shows what it waits for."),
+        ),
         Problem::GroupStandby => (
             format!("Broker group {group} is on standby and serves no client."),
             format!("Run `ledgermq admin cluster add-group {group}` on one of its nodes."),

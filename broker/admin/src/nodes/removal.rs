@@ -53,7 +53,7 @@ async fn present_group(cluster: &Cluster, name: &str) -> Result<Option<GroupName
     }
     let directory = cluster.edge().metadata().directory(cluster.as_node().context()).await?;
     let mut groups = directory.groups.iter().flat_map(|list| &list.groups);
-    if groups.any(|of| of.name == name && of.state() == wire::GroupState::Removed) {
+    if group.is_err() && groups.any(|of| of.name == name && of.state() == wire::GroupState::Removed) {
         Ok(None)
     } else {
         group.map(Some)

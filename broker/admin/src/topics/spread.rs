@@ -88,6 +88,15 @@ pub(super) async fn plan_settings(
     group: &GroupName,
     has_joined: bool,
 ) -> Result<()> {
+    let policy = |topic: &TopicDescription| (topic.config.is_compacted(), topic.config.deletes_by_age());
+    if !draft.described.contains_key(group)
+        && draft.described.values().any(|topic| policy(topic) != policy(model))
+    {
+        return Err(Error::failed_precondition(format!(
+            "the broker groups of topic {} differ in its cleanup.policy; choose one with `ledgermq admin topic set`",
+            model.name
+        )));
+    }
     let shared = model.config.with([READ_QUEUES.to(""), WRITE_QUEUES.to(""), PERM.to("")]);
     draft.create_with(shared.values());
     // The retention has its own command, which needs no feature level. Joining copies it.

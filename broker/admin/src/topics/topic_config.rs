@@ -134,6 +134,15 @@ async fn plan_changes(
         validate(key, value).map_err(Error::invalid_argument)?;
     }
     let wanted_type = changes.get(MESSAGE_TYPE.key).map_or(present_type, |name| message_type(name));
+    let (open, compacts) = (draft.open_groups(), TopicConfig::from(changes.clone()).is_compacted());
+    if (compacts || wanted_type != present_type)
+        && let Some(group) = draft.queues().keys().find(|group| !open.contains(group))
+    {
+        return Err(Error::failed_precondition(format!(
+            "topic {name} cannot be compacted or change its type while broker group {group} is being removed; retry \
+             afterwards"
+        )));
+    }
     let is_fifo = wanted_type == MessageType::Fifo;
     let only = |setting: Setting| changes.get(setting.key).map(|value| setting.to(value));
     let mut parts = Vec::new();

@@ -67,7 +67,11 @@ impl Consumer {
             Err(refused) => return Err(refused),
         };
 
-        let groups = self.groups_of_poll(group, &receive);
+        let mut groups = self.groups_of_poll(group, &receive);
+        if groups.len() > 1 {
+            let without = Box::pin(self.metadata.groups_without(context, &receive.topic)).await;
+            groups.retain(|group| !without.contains(group));
+        }
         self.receive_of(context, &groups, receive, reader).await
     }
 

@@ -15,7 +15,7 @@
 //! Routes may be made of a part of the groups. Where a message is *stored* may not: a replica that has
 //! just started has not applied its last entries and knows nothing of a topic that its group carries,
 //! and a send that passes that group over stores a repeat of what the group holds a second time. So
-//! "not there" is believed of a leader only (`Metadata::carrier`, `Metadata::locate_every`).
+//! "not there" is trusted only from a leader (`Metadata::carrier`, `Metadata::locate_every`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,7 +42,7 @@ use crate::request::{
 pub const TOPICS_REMEMBERED_MAX: usize = 100_000;
 /// A remembered answer older than this is asked for again, in the background.
 const FRESH_FOR: Duration = Duration::from_secs(30);
-/// "Not there" is believed for a shorter time: somebody may be creating it.
+/// "Not there" is cached for a shorter time: somebody may be creating it.
 const ABSENCE_FRESH_FOR: Duration = Duration::from_secs(2);
 const BRIEF_LOOKUP: Duration = Duration::from_secs(1);
 /// How long a lookup waits for a leader that it can do without.
@@ -211,15 +211,15 @@ impl Metadata {
                 cluster.groups.keys().filter(|group| parts.iter().any(|part| names(part, group))),
             );
             if is_asked {
-                if groups.len() == parts.len()
-                    || parts.iter().any(|part| part.description.placement.is_some())
-                {
+                let stamps = parts.iter().filter_map(|part| part.description.stamp.as_ref());
+                let named = stamps.map(|stamp| stamp.groups.len()).fold(groups.len(), usize::max);
+                if named == parts.len() || parts.iter().any(|part| part.description.placement.is_some()) {
                     break;
                 }
                 if Instant::now() + POLL >= answer_by(context) {
                     return Err(Refused::new(
                         Code::HaNotAvailable,
-                        format!("topic {topic} is being changed; retry"),
+                        format!("topic {topic} lacks a part in one of its broker groups; retry"),
                     ));
                 }
                 sleep(POLL).await;
@@ -313,6 +313,24 @@ impl Metadata {
             return Ok(None);
         }
         self.ask(context, group, topic).await
+    }
+
+    /// The groups that a reader of an existing topic can leave out. None, if that cannot be found out quickly.
+    pub async fn groups_without(&self, context: &CallContext, topic: &TopicName) -> Vec<GroupName> {
+        let Some(cluster) = self.router.topology().cluster().filter(|of| of.groups.len() > 1) else {
+            return Vec::new();
+        };
+        if let Some(part) = self.newest_part(&cluster, topic) {
+            let others =
+                Vec::from_iter(cluster.groups.keys().filter(|group| !part.lists(&cluster, group)).cloned());
+            if part.description.stamp.is_some()
+                && others.iter().all(|group| self.remembered(context, group, topic) == Some(None))
+            {
+                return others;
+            }
+        }
+        let others = timeout(BRIEF_LOOKUP, Box::pin(self.exclude_groups(context, &cluster, topic))).await;
+        others.ok().filter(|others| others.len() < cluster.groups.len()).unwrap_or_default()
     }
 
     /// Returns the groups that need not be asked, because they lack the topic, and caches that.

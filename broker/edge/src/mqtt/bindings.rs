@@ -18,7 +18,10 @@ impl Mqtt {
 
     /// Returns all bindings. For a bound topic it brings the streams up to date.
     pub async fn bind_topic(&self, context: &CallContext, name: &TopicName) -> Result<Bindings, Refused> {
-        let parts = self.describe_queues(context, |_| true, vec![name.to_string()]).await?;
+        let described = self.metadata.describe(context, name).await?;
+        let parts = self
+            .describe_queues(context, |group| described.contains_key(group), vec![name.to_string()])
+            .await?;
         if parts.is_empty() {
             let why =
                 format!("there is no topic {name} of type NORMAL, DELAY or TRANSACTION; create it first");

@@ -50,6 +50,7 @@ pub use self::reads::{Read, RetainedPage, StreamMessage, StreamPage, decompresse
 use self::reports::Reports;
 pub use self::shares::{Receipt, SharedMessage, lease_holder};
 use crate::consume::Consumer;
+use crate::metadata::Metadata;
 use crate::policy::quotas::Quotas;
 use crate::policy::users::Intent;
 use crate::produce::Producer;
@@ -70,14 +71,21 @@ const SESSION_READS_MAX: usize = 32;
 #[derive(Clone)]
 pub struct Mqtt {
     router: Router,
+    metadata: Metadata,
     clients: Clients,
     producer: Producer,
     consumer: Consumer,
 }
 
 impl Mqtt {
-    pub(crate) fn new(router: Router, clients: Clients, producer: Producer, consumer: Consumer) -> Self {
-        Self { router, clients, producer, consumer }
+    pub(crate) fn new(
+        router: Router,
+        metadata: Metadata,
+        clients: Clients,
+        producer: Producer,
+        consumer: Consumer,
+    ) -> Self {
+        Self { router, metadata, clients, producer, consumer }
     }
 
     /// Sends a request about devices to the leader of a broker group, and waits while that is overloaded.

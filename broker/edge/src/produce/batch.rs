@@ -140,7 +140,7 @@ impl Producer {
             // A topic may have become compacted.
             batch.topics.iter().for_each(|topic| self.metadata.forget_topic(&chosen, topic));
             has_keys_placed = false;
-            // Generations settle the attempts of messages with order.
+            // Generations settle the attempts of FIFO messages.
             was_moved = placed.len() < batch.messages.len();
             for (topic, hosted) in &mut ordered {
                 *hosted = self.metadata.ask_every(context, topic, hosted).await?;

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
+use crate::metadata::send_targets::REPEATS_ONLY;
 use crate::metadata::topics::{HostedTopic, place_lite, placed_by};
 use crate::policy::admission::Admitted;
 use crate::request::validate::Invalid;
@@ -77,6 +78,16 @@ impl Producer {
                 Arc::make_mut(messages).iter_mut().for_each(|message| message.queue = Some(queue));
                 // A former place must look for the first attempt, whatever its epoch.
                 let placed = places.as_slice().is_empty().then(|| placed_by(context, &group, &hosted));
+                // A new topic of this name may serve the number of an ended generation.
+                let served = hosted
+                    .iter()
+                    .find(|part| part.group == group)
+                    .and_then(|part| part.description.placement.as_ref());
+                let generation = if served.is_some_and(|of| of.generation > generation) {
+                    REPEATS_ONLY
+                } else {
+                    generation
+                };
                 let stored = self
                     .send_to(
                         placed.as_ref().unwrap_or(context),

@@ -242,7 +242,11 @@ fn has_no_queue(ranges: &Ranges) -> bool {
 
 async fn poll(edge: &Edge, context: &CallContext, topic: &TopicName) -> Result<Ranges, Problem> {
     let request = &GroupRequest::ShowTopic(topic.clone());
+    let without = &edge.metadata().groups_without(context, topic).await;
     let of_group = |group: GroupName| async move {
+        if without.contains(&group) {
+            return (group, Ok(Part::default()));
+        }
         let queues = match edge.router().call(&group, context, request).await {
             Ok(GroupResponse::ShowTopic(shown)) => Ok(Part {
                 queues: shown.queues.iter().map(|of| of.min_offset..of.max_offset).collect(),

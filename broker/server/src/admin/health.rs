@@ -42,6 +42,11 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(paths.map(|path| of_replica(Problem::LogDiverged, &group, path)));
     }
     for hosted in node.hosted_groups() {
+        let listed = crate::execution::group_list(hosted.state()).groups.into_iter();
+        let active =
+            listed.filter(|of| hosted.leads() && of.state() < ledgermq_proto::admin::GroupState::Drained);
+        let missing = active.filter(|of| !node.map().view.groups.contains_key(of.name.as_str()));
+        findings.extend(missing.map(|of| Finding { group: of.name, ..of_node(Problem::GroupMissing) }));
         let problem = hosted.group().history_problem().or_else(|| hosted.group().foreign_members());
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
     }

@@ -141,6 +141,7 @@ pub async fn cluster(node: &Arc<Node>) -> ClusterStatusResponse {
     let groups = map
         .groups
         .iter()
+        .filter(|entry| map.known.removed().all(|removed| removed.id != entry.id))
         .map(|entry| {
             let replicas =
                 entry.members.iter().map(|member| replica_of(*member, entry.id, &answers)).collect();

@@ -18,8 +18,8 @@ use ledgermq_common::{FeatureLevel, QueueId, features};
 use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
-    Answer, Command, ConfigureTopic, KV_CONFIG_BYTES_MAX, MessageType, SetKvConfig, SetRevokedPerm,
-    TopicSettings, TopicView,
+    Answer, Command, ConfigureTopic, KV_CONFIG_BYTES_MAX, MessageType, RemovalStage, SetKvConfig,
+    SetRevokedPerm, TopicSettings, TopicView,
 };
 
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
@@ -192,6 +192,15 @@ pub(super) fn hidden_messages(hosted: &HostedGroup, name: &str) -> Result<u64, R
 
 pub(super) async fn set_revoked_perm(hosted: &HostedGroup, set: &wire::SetRevokedPerm) -> Result<(), Ended> {
     check_level(hosted, "changing the permission of a broker group")?;
+    if set.mask & !set.revoked & u32::from(perm::WRITE) != 0
+        && hosted.state.removal().stage != RemovalStage::Active
+    {
+        let name = &hosted.name;
+        let why = format!(
+            "broker group {name} is being removed; run `ledgermq admin cluster remove-group {name} --cancel`"
+        );
+        return Err(Refused::new(Code::PreconditionFailed, why).into());
+    }
     let [mask, revoked] = [set.mask, set.revoked].map(|bits| (bits & u32::from(perm::READ_WRITE)) as u8);
     match hosted
         .propose(Command::SetRevokedPerm(SetRevokedPerm { mask, revoked }).encode(hosted.now()))

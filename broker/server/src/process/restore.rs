@@ -231,9 +231,10 @@ fn match_groups<'a>(
     }
     let is_new = |entry: &&GroupEntry| !entry.standby && groups.iter().all(|(known, _)| known.id != entry.id);
     match config.groups.iter().find(is_new) {
-        Some(new) => {
-            Err(format!("the backup has no group {}; give it standby = true, and add it later", new.name))
-        }
+        Some(new) => Err(format!(
+            "the backup has no group {}; give it standby = true, and add it later, or leave it out",
+            new.name
+        )),
         None => Ok(groups),
     }
 }

@@ -14,7 +14,7 @@ use crate::support::client::message;
 use crate::support::{Client, Cluster, Node, PATIENCE, eventually};
 
 fn start() -> Cluster {
-    Cluster::start_with(3, |config| {
+    let cluster = Cluster::start_with(3, |config| {
         let group = |(id, name): (u32, &str)| GroupEntry {
             id,
             name: name.to_owned(),
@@ -22,7 +22,11 @@ fn start() -> Cluster {
             ..config.groups[0].clone()
         };
         config.groups = [(1, "g"), (2, "h"), (3, "i")].map(group).into();
-    })
+    });
+    eventually("the list of groups", || {
+        (cluster.nodes[0].hosted().state().group_list().imported != 0).then_some(())
+    });
+    cluster
 }
 
 fn administer<T>(node: &Node, call: impl AsyncFnOnce(&AdminService, &CallContext) -> T) -> T {
@@ -60,6 +64,14 @@ fn a_send_needs_only_the_groups_of_its_topic() {
         assert_eq!(send(node, "orders", &format!("id {offset}"), None), offset);
         assert_eq!(send(node, "steps", &format!("id {offset}"), Some("a".to_owned())), offset);
     }
+    let (name, context) = (TopicName::parse("orders").expect("a name"), CallContext::internal(PATIENCE));
+    let skipped =
+        cluster.nodes[2].at_edge(async |edge| edge.metadata().groups_without(&context, &name).await);
+    assert_eq!(
+        Vec::from_iter(skipped.iter().map(GroupName::as_str)),
+        ["g", "i"],
+        "a receive waits for these"
+    );
 }
 
 #[test]
@@ -132,4 +144,30 @@ fn parts_that_no_operation_created_are_imported_as_they_are() {
         let stamp = |node: usize| cluster.nodes[node].hosted().state().topic("t")?.stamp;
         (parts == [(2, 1), (3, 3)].into() && stamp(1) == stamp(2) && stamp(1)?.groups == [2, 3]).then_some(())
     });
+}
+
+#[test]
+fn removing_a_group_keeps_the_id_of_a_topic_that_was_deleted_there_before() {
+    let cluster = start();
+    let (node, name) = (&cluster.nodes[0], TopicName::parse("t").expect("a name"));
+    create(node, "t", MessageType::Normal, 1, &["g", "i"]);
+    let id = || node.hosted().state().catalog_topic("t").map(|(id, _)| id);
+    let (before, leaving) = (eventually("the entry", id), GroupName::parse("i").expect("a name"));
+    administer(node, async |admin, context| {
+        loop {
+            let mut draft = admin.edge().metadata().draft_topic(context, &name).await.expect("a draft");
+            draft.push(&leaving, &GroupRequest::DeleteTopic(name.clone()));
+            if draft.run().await.expect("deleted") {
+                break;
+            }
+        }
+    });
+    let remove =
+        wire::RemoveGroupRequest { group: leaving.to_string(), cancel: false, retry_window_ms: Some(0) };
+    administer(node, async |admin, context| admin.remove_group(context, remove).await).expect("accepted");
+    eventually("the removal", || {
+        node.at_edge(async |edge| edge.topology().is_removed(&leaving)).then_some(())
+    });
+    // Kafka's offsets are stored under this id.
+    assert_eq!(id(), Some(before));
 }

@@ -59,7 +59,7 @@ impl Metadata {
 
     /// Adds the broker groups that this node knows to the directory. Returns `None` below its feature level.
     ///
-    /// Only the leader of the home group `prunes` the others, which a restore or the configuration left out. That
+    /// Only the leader of the home group `prunes` the others, and only those that a restore left out. That
     /// deletes nothing: such a group is imported again if it returns.
     pub async fn list_groups(
         &self,

@@ -36,8 +36,7 @@ pub use self::operation::{growth_home, has_only_joined, queues_in};
 use super::Metadata;
 use crate::request::topology::{ClusterView, home_of};
 use crate::request::{
-    CallContext, CallFailed, GroupRequest, GroupResponse, Refused, TopicDescription, answer_by,
-    wrong_response,
+    CallContext, Code, GroupRequest, GroupResponse, Refused, TopicDescription, answer_by, wrong_response,
 };
 
 /// Between two reads while another node is about to change something.
@@ -76,7 +75,7 @@ impl Listing {
 
     /// Whether only operations write the entry of this topic.
     pub(super) fn maintains(&self, topic: &str) -> bool {
-        let has_all = self.is_complete || (self.page.is_in_use && self.cluster.groups.len() == 1);
+        let has_all = self.groups.imported != 0 || (self.page.is_in_use && self.cluster.groups.len() == 1);
         (has_all && !is_group_local(topic)) || self.operation(topic).is_some()
     }
 
@@ -171,11 +170,16 @@ impl Metadata {
                 self.directory_call(context, Kind::Read(Read { subjects: subjects.clone() })).await?;
             let mut listed =
                 listing.groups.groups.iter().filter(|record| record.state() < GroupState::Drained);
-            if listed.all(|record| listing.cluster.groups.contains_key(record.name.as_str())) {
+            let Some(unknown) = listed.find(|of| !listing.cluster.groups.contains_key(of.name.as_str()))
+            else {
                 return Ok(listing);
-            }
-            if Instant::now() + POLL >= answer_by(context) {
-                return Err(CallFailed::TopologyUnknown.into());
+            };
+            if Instant::now() + 2 * POLL >= answer_by(context) {
+                let why = format!(
+                    "this node does not know broker group {}; retry, or check its [[groups]]",
+                    unknown.name
+                );
+                return Err(Refused::new(Code::HaNotAvailable, why));
             }
             sleep(POLL).await;
         }

@@ -167,6 +167,8 @@ impl Metadata {
                     context.on_condition(Condition::Step(OperationFence { step: number, ..fence.clone() }));
                 calls.push(async move { self.execute_step(&fenced, subject, step).await });
             }
+            // The consumer groups must start in a part that exists, also if that has to wait for disk space.
+            let is_required = wave.iter().any(|step| step.start_subscribers.is_some());
             for result in join_all(calls).await {
                 match result {
                     // The reason is recorded only if the operation is still open.
@@ -177,7 +179,9 @@ impl Metadata {
                         return Ok((Some(Refused::new(Code::HaNotAvailable, why)), page.superseded_by));
                     }
                     Ok(_) => {}
-                    Err(refused) if is_temporary(&refused) => return Err(refused),
+                    Err(refused) if is_temporary(&refused) || (is_required && refused.is_disk_full()) => {
+                        return Err(refused);
+                    }
                     Err(refused) => return Ok((Some(refused), 0)),
                 }
             }
@@ -305,10 +309,11 @@ impl Metadata {
 pub(super) fn entry_of(listing: &Listing, name: &TopicName, parts: &Parts) -> Option<CatalogEntry> {
     let has_left =
         |id: &u32| listing.groups.groups.iter().any(|of| of.id == *id && of.state() >= GroupState::Drained);
-    // Partition numbers have no gaps, so a topic that leaves a broker group is numbered again.
-    let present = listing
-        .entry(name.as_str())
-        .filter(|entry| parts.is_empty() || !entry.partitions.iter().any(has_left));
+    // Partition numbers have no gaps, so a topic that leaves a broker group is numbered again. The removal has checked
+    // that it has no offsets, which it has not for a topic whose part was gone before.
+    let present = listing.entry(name.as_str()).filter(|entry| {
+        parts.is_empty() || !entry.parts.iter().any(|part| part.queues > 0 && has_left(&part.group))
+    });
     let ordered = order_for(name.as_str(), listing.cluster.groups.keys());
     let found =
         ordered.iter().filter_map(|group| parts.get_key_value(&listing.cluster.groups.get(group)?.id.get()));

@@ -84,7 +84,7 @@ async fn keep_groups(hosted: &HostedGroup, edge: &Edge) {
     while is_home(hosted, edge) != Some(false) {
         if is_ready(hosted)
             && !edge.metadata().is_settled(&super::group_list(&hosted.state))
-            && let Err(error) = settle_groups(edge).await
+            && let Err(error) = settle_groups(hosted, edge).await
         {
             tracing::debug!(%error, "failed to update the directory's broker groups; will retry");
         }
@@ -92,9 +92,12 @@ async fn keep_groups(hosted: &HostedGroup, edge: &Edge) {
     }
 }
 
-async fn settle_groups(edge: &Edge) -> ledgermq_admin::Result<()> {
+async fn settle_groups(hosted: &HostedGroup, edge: &Edge) -> ledgermq_admin::Result<()> {
     let (metadata, context) = (edge.metadata(), || CallContext::internal(CALL_TIMEOUT));
-    let Some(list) = metadata.list_groups(&context(), true).await? else { return Ok(()) };
+    // A revision is a log time in microseconds.
+    let is_restored =
+        hosted.group.identity().is_some_and(|of| hosted.state.group_list().revision / 1_000 < of.restored_ms);
+    let Some(list) = metadata.list_groups(&context(), is_restored).await? else { return Ok(()) };
     let cluster = edge.router().cluster(&context()).await?;
     for record in list.groups.iter().filter(|record| record.state() == GroupState::Joining) {
         if let Some(group) = cluster.groups.get(record.name.as_str()) {

@@ -40,7 +40,9 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
         ..Problem::OperationStalled.finding()
     });
     findings.extend(greatest(open.filter(|finding| finding.count > OPERATION_AGE_MS_MAX)));
-    if state.revoked_perm() & perm::WRITE != 0 {
+    if state.removal().stage != ledgermq_state::RemovalStage::Active {
+        findings.push(Finding { group: hosted.name.to_string(), ..Problem::GroupLeaving.finding() });
+    } else if state.revoked_perm() & perm::WRITE != 0 {
         findings.push(Finding { group: hosted.name.to_string(), ..Problem::WritesDisabled.finding() });
     }
     findings.extend(greatest(ranking::dead_letters(hosted).map(|(consumer_group, count)| Finding {

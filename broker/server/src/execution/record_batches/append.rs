@@ -140,6 +140,9 @@ fn prepare_all<'a>(
     let (mut results, mut pending) = (Vec::with_capacity(batches.len()), Vec::with_capacity(batches.len()));
     for of_topic in batches.chunk_by(|a, b| a.topic == b.topic) {
         let topic = hosted.state.topic(of_topic[0].topic.as_str()).map(Arc::new);
+        if let Some(topic) = topic.as_ref().filter(|_| of_topic[0].packed.is_none()) {
+            hosted.surveys.note_partition_write(topic.id);
+        }
         for batch in of_topic {
             let Some(topic) = &topic else {
                 results.push(Some(Err(topic_not_found(batch.topic.as_str()).into())));

@@ -10,6 +10,7 @@
 
 mod survey;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::removal_step::{ChangeLayout, Kind};
 use ledgermq_proto::admin::{self as wire, GroupState};
-use ledgermq_state::{AdvanceRemoval, Answer, Command, MessageType, RemovalStage};
+use ledgermq_state::{AdvanceRemoval, Answer, Command, MessageType, RemovalStage, TopicId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
@@ -35,6 +36,7 @@ use super::offsets::barrier;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const PARTITION_WRITE_COUNTS_FOR: Duration = Duration::from_secs(600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// RocketMQ's clients refresh their routes every 30 s, from a node whose own copy may be as old.
 const ROUTES_KNOWN_AFTER_MS: u64 = 65_000;
@@ -46,9 +48,22 @@ type Surveyed = Result<wire::GroupRemoval, Ended>;
 pub(super) struct Surveys {
     waiting: Mutex<Vec<oneshot::Sender<Surveyed>>>,
     has_work: Arc<Notify>,
+    /// When this node last took a batch that a Kafka client built. The log does not know a producer without idempotence.
+    partition_writes: Mutex<BTreeMap<TopicId, Instant>>,
 }
 
 impl Surveys {
+    pub(super) fn note_partition_write(&self, topic: TopicId) {
+        let mut writes = self.partition_writes.lock();
+        if writes.insert(topic, Instant::now()).is_none() && writes.len().is_power_of_two() {
+            writes.retain(|_, at| at.elapsed() < PARTITION_WRITE_COUNTS_FOR);
+        }
+    }
+
+    fn has_partition_writes(&self, topic: TopicId) -> bool {
+        self.partition_writes.lock().get(&topic).is_some_and(|at| at.elapsed() < PARTITION_WRITE_COUNTS_FOR)
+    }
+
     async fn next(&self) -> Surveyed {
         let (sender, result) = oneshot::channel();
         self.waiting.lock().push(sender);

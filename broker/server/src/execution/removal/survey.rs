@@ -197,6 +197,8 @@ fn why_fixed(hosted: &HostedGroup, topic: &TopicView, readers: &Readers) -> Opti
         ))
     } else if topic.config.get(&RETENTION_WEEK) == Some("true")
         || (0..topic.settings.queues).any(has_producer)
+        || (hosted.surveys.has_partition_writes(topic.id)
+            && hosted.state.removal().stage != RemovalStage::Closed)
     {
         Some("Kafka clients use its partition numbers, which would change".to_owned())
     } else {
