@@ -60,7 +60,7 @@ impl Witness {
         format!("steps of {:?}:\n{}", self.operation, self.steps[..self.steps.len().min(60)].join("\n"))
     }
 
-    fn applied(&mut self, node: usize, group: u32, entry: &AppliedEntry) {
+    fn applied(&mut self, node: usize, group: u32, entry: &AppliedEntry, state: &BrokerState) {
         let (index, now) = (entry.id.index.get(), TrueClock.now());
         if self.times.contains_key(&(group, index)) {
             return;
@@ -76,7 +76,9 @@ impl Witness {
         let is_step = !NOT_STEPS.iter().any(|prefix| kind.starts_with(prefix));
         let Some((operation, requester)) = self.operation.filter(|_| is_step) else { return };
         self.steps.push(event);
-        self.is_recorded |= matches!(kind, "BeginOperation" | "AdvanceRemoval");
+        // Apply skips a plan that is outdated.
+        self.is_recorded |=
+            kind == "AdvanceRemoval" || (kind == "BeginOperation" && !state.open_operations().is_empty());
         if self.steps.len() == self.crash.after_step {
             self.report.crashes.push((operation, kind));
             self.victims = match self.crash.victim {
@@ -114,8 +116,11 @@ pub struct Witnessed {
 
 impl StateMachine for Witnessed {
     fn apply(&self, entries: &[AppliedEntry], answers: &mut Vec<AnyAnswer>) -> Result<(), ApplyError> {
-        entries.iter().for_each(|entry| self.witness.lock().applied(self.node, self.group, entry));
-        self.state.apply(entries, answers)
+        for entry in entries {
+            self.state.apply(std::slice::from_ref(entry), answers)?;
+            self.witness.lock().applied(self.node, self.group, entry, &self.state);
+        }
+        Ok(())
     }
 
     fn recover(&self, log: &dyn RecoveredLog) -> io::Result<()> {
