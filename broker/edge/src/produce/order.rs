@@ -138,13 +138,24 @@ pub(crate) fn places(hosted: &[HostedTopic], hash: u64) -> Result<Vec<Place>, Re
     };
     let now = place(generation, &layout);
     let mut places = Vec::new();
-    for hosted in hosted.iter().filter(|hosted| hosted.group != now.group) {
-        let Some(known) = &hosted.description.placement else { continue };
-        // What it says may be older than what another broker group says.
-        let present = (known.generation < generation).then_some((known.generation, &known.layout));
-        let former = known.former.iter().rev().map(|former| (former.generation, &former.layout));
-        let mut before = present.into_iter().chain(former).map(|(number, layout)| place(number, layout));
-        places.extend(before.find(|place| place.group == hosted.group));
+    let placements = || hosted.iter().filter_map(|part| part.description.placement.as_deref());
+    for part in hosted.iter().filter(|part| part.group != now.group) {
+        let own = part.description.placement.as_deref();
+        let reached = own.map_or(0, |own| own.generation);
+        // Its description may be older than those of the others, which then have the generations that it lacks.
+        let missed = placements().flat_map(|of| &of.former).filter(|former| former.generation >= reached);
+        let former = own
+            .into_iter()
+            .flat_map(|own| &own.former)
+            .chain(missed)
+            .map(|of| place(of.generation, &of.layout));
+        let present = own.filter(|_| reached < generation).map(|own| place(reached, &own.layout));
+        places.extend(
+            former
+                .chain(present)
+                .filter(|place| place.group == part.group)
+                .max_by_key(|place| place.generation),
+        );
     }
     places.push(now);
     Ok(places)
@@ -258,6 +269,9 @@ mod tests {
         assert_eq!(places(&hosted, 0).expect("places"), [at(0, 0, 1)]);
         // A broker group of which an older generation is known here is asked by that one.
         hosted[0].description.placement = placement(0, &[1, 1], &[]);
+        assert_eq!(places(&hosted, 4).expect("places"), [at(0, 0, 0), at(1, 1, 1)]);
+        // So is one whose description is from before the first growth.
+        hosted[0].description.placement = None;
         assert_eq!(places(&hosted, 4).expect("places"), [at(0, 0, 0), at(1, 1, 1)]);
         // Once its window has passed there is nothing to ask.
         hosted[0].description.placement = placement(1, &[3, 3], &[]);
