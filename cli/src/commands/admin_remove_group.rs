@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 
 use crate::output;
 
+/// A removal takes long, and a busy or electing group may miss some requests for its progress.
+const FAILURES_MAX: u32 = 5;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
@@ -49,6 +51,7 @@ pub async fn run(admin: &Admin, arguments: RemoveGroupArgs, yes: bool) -> anyhow
     let mut removal = admin
         .remove_group(RemoveGroupRequest { group: group.clone(), cancel, retry_window_ms: retry_window })
         .await?;
+    let mut failures = 0;
     let (mut told, mut told_at) = (String::new(), Instant::now());
     while !no_wait && removal.stage != if cancel { "active" } else { "removed" } {
         if cancel != matches!(removal.stage.as_str(), "active" | "returning") {
@@ -61,7 +64,16 @@ pub async fn run(admin: &Admin, arguments: RemoveGroupArgs, yes: bool) -> anyhow
             (told, told_at) = (text, Instant::now());
         }
         tokio::time::sleep(ASK_EVERY).await;
-        removal = show().await.context("the cluster goes on; run the same command to see its progress")?;
+        match show().await {
+            Ok(shown) => (removal, failures) = (shown, 0),
+            Err(error) if failures < FAILURES_MAX => {
+                output::note(format_args!("{error}; retrying"));
+                failures += 1;
+            }
+            Err(error) => {
+                return Err(error).context("the cluster goes on; run the same command to see its progress");
+            }
+        }
     }
     let text = if cancel { format!("{group} is {}", removal.stage) } else { as_text(&group, &removal) };
     Ok((text, as_json(&group, &removal)))
