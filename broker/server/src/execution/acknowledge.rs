@@ -87,6 +87,7 @@ pub async fn change_invisible(
     } else {
         Command::ChangeInvisible(command)
     };
+    let _no_renewals = hosted.liveness.lease_changes.read().await;
     let outcome = match shared_entries::propose(hosted, &command).await? {
         Answer::Changed(outcome) => outcome,
         Answer::Refused(refusal) => return Err(refused(refusal, &subject.topic.name).into()),

@@ -11,6 +11,7 @@ use ledgermq_state::ClientHash;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,9 @@ const CLIENTS_MAX: usize = 500_000;
 pub struct Liveness {
     since: Mutex<Instant>,
     heard: Mutex<HashMap<ClientHash, Known>>,
+    /// Shared while a client's release or change of a lease is replicated, and exclusive during a scan for renewals.
+    /// A renewal that did not see such a change would undo it.
+    pub(super) lease_changes: RwLock<()>,
 }
 
 #[derive(Debug)]
@@ -51,7 +55,7 @@ impl OpenPoll {
 
 impl Default for Liveness {
     fn default() -> Self {
-        Self { since: Mutex::new(Instant::now()), heard: Mutex::default() }
+        Self { since: Mutex::new(Instant::now()), heard: Mutex::default(), lease_changes: RwLock::default() }
     }
 }
 

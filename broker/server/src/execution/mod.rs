@@ -459,6 +459,7 @@ async fn terminate(
     let Some(consumer_group) = consumer_group else { return Ok(GroupResponse::Done) };
     hosted.subscriptions.terminated(consumer_group, client);
     let release = ReleaseClient { consumer_group, client };
+    let _no_renewals = hosted.liveness.lease_changes.read().await;
     match hosted.propose(Command::ReleaseClient(release).encode(hosted.now())).await? {
         // Unknown meanwhile: deleted, so nothing is held.
         Answer::Released(_) | Answer::Refused(_) => Ok(GroupResponse::Done),

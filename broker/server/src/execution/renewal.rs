@@ -57,6 +57,7 @@ fn is_known_to_have_arrived(lease: &RenewableLease, arrivals: &Arrivals) -> bool
 }
 
 async fn renew_due(hosted: &Arc<HostedGroup>) {
+    let _no_changes = hosted.liveness.lease_changes.write().await;
     let now = hosted.now();
     let leases_max = EXTENSIONS_MAX * COMMANDS_PER_SCAN_MAX;
     let soon = now.saturating_add_ms(RENEW_AHEAD_MS);

@@ -30,7 +30,7 @@ pub struct Load {
     pub last_error: RefCell<String>,
 }
 
-fn context() -> CallContext {
+pub fn context() -> CallContext {
     CallContext {
         client_id: "client".to_owned(),
         internal: false,
@@ -83,7 +83,7 @@ impl Load {
             sleep(RECEIVE_EVERY).await;
             let (name, mut entries) = (self.topic, Vec::new());
             for delivered in
-                self.succeeded(node.call(|life| receive(life.edge, name)).await).unwrap_or_default()
+                self.succeeded(node.call(|life| receive(life.edge, name, false)).await).unwrap_or_default()
             {
                 let (handle, number) =
                     (delivered.lease.expect("a lease").handle, delivered.message.id.parse::<u64>()?);
@@ -112,7 +112,7 @@ impl Load {
     }
 }
 
-async fn receive(edge: Edge, name: &str) -> anyhow::Result<Vec<Delivered>> {
+pub async fn receive(edge: Edge, name: &str, auto_renew: bool) -> anyhow::Result<Vec<Delivered>> {
     let (context, topic, mut messages) = (context(), TopicName::parse(name)?, Vec::new());
     let budget = edge.consumer().response_budget();
     for part in edge.metadata().locate_or_expect(&context, &topic).await?.iter() {
@@ -120,8 +120,8 @@ async fn receive(edge: Edge, name: &str) -> anyhow::Result<Vec<Delivered>> {
             consumer_group: ConsumerGroupName::parse(name)?,
             topic: topic.clone(),
             batch_size: 32,
-            invisible_ms: 3_000,
-            auto_renew: false,
+            invisible_ms: if auto_renew { 9_000 } else { 3_000 },
+            auto_renew,
             filter: Filter::All,
             attempt_id: None,
             poll_until: Instant::now(),

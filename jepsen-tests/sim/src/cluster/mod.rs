@@ -14,6 +14,8 @@
 mod load;
 mod node;
 mod operator;
+#[cfg(test)]
+mod renewal_tests;
 mod topology;
 mod witness;
 
@@ -74,6 +76,14 @@ fn group_name(id: u32) -> GroupName {
 
 /// The error is the first violation, with the steps of the last operation.
 pub fn run(seed: u64, crash: Crash) -> anyhow::Result<Report> {
+    simulate(seed, crash, operator::run)
+}
+
+fn simulate(
+    seed: u64,
+    crash: Crash,
+    client: impl AsyncFnOnce(&Cluster) -> anyhow::Result<()> + 'static,
+) -> anyhow::Result<Report> {
     let cluster = Arc::new(Cluster {
         seed,
         network: Network::default(),
@@ -93,9 +103,7 @@ pub fn run(seed: u64, crash: Crash) -> anyhow::Result<Report> {
         sim.host(host_name(index), move || node::run(Arc::clone(&cluster), index));
     }
     let operated = Arc::clone(&cluster);
-    sim.client("operator", async move {
-        Ok(operator::run(&operated).await.map_err(|error| format!("{error:#}"))?)
-    });
+    sim.client("operator", async move { Ok(client(&operated).await.map_err(|error| format!("{error:#}"))?) });
     let mut restarts = BTreeMap::new();
     loop {
         let stepped = sim.step().map_err(|error| error.to_string());

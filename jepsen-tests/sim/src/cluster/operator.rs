@@ -92,7 +92,7 @@ impl Operation {
     }
 }
 
-async fn eventually(mut attempt: impl AsyncFnMut() -> Result<()>) -> Result<()> {
+pub async fn eventually(mut attempt: impl AsyncFnMut() -> Result<()>) -> Result<()> {
     let deadline = Instant::now() + WITHIN;
     loop {
         match attempt().await {
