@@ -115,8 +115,7 @@ CONTAINERS = ["jepsen-tests/compose"]
 LONG = ["doc", "jepsen-tests/chaos_suite", "jepsen-tests/fuzz/coverage", "jepsen-tests/sim/seeds"]
 # The client suites. Each of their tests runs a second time, as `TEST::three_groups`.
 THREE_GROUPS = [
-    "broker/server/broker::http_api::failover",
-    "broker/server/broker::http_api::manual",
+    "broker/server/broker::http_api",
     "broker/server/broker::mqtt::other_protocols",
     "jepsen-tests/leader_faults::kafka_clients",
     "jepsen-tests/official_sdks",

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Http, items, start, text, texts};
+use super::{Http, broker_groups, items, start, text, texts};
 use crate::support::eventually;
 
 #[test]
@@ -26,18 +26,30 @@ fn topics_groups_and_the_cluster_are_administered_through_a_follower() {
 
     let group = "/v1/topics/orders/groups/billing";
     http.with("Idempotency-Key", "id-1").send("orders", "key=k", "hello");
+    let host = http.broker_group_of("orders");
     let handle = http.receive(group, "", 1)[0]["handle"].clone();
     http.post(&format!("{group}/dead-letter"), json!({ "handles": [handle] }).to_string()).ok();
     assert_eq!(items(&http.get("/v1/groups/billing/dead-letters").ok()["letters"]).len(), 1);
-    http.post("/v1/groups/billing/dead-letters/redrive", r#"{"group": "g", "offsets": [0]}"#).ok();
+    http.post(
+        "/v1/groups/billing/dead-letters/redrive",
+        json!({ "group": host, "offsets": [0] }).to_string(),
+    )
+    .ok();
     let redriven = http.receive(group, "", 1);
     http.ack(group, &redriven).ok();
-    for query in ["key=k", "place.group=g&place.offset=0", "place=%7B%22group%22:%22g%22%7D"] {
+    for query in [
+        "key=k",
+        &format!("place.group={host}&place.offset=0"),
+        &format!("place=%7B%22group%22:%22{host}%22%7D"),
+    ] {
         let found = http.get(&format!("/v1/topics/orders/messages?{query}&with_body")).ok();
         assert_eq!(found["messages"][0]["body"], "aGVsbG8=", "{query}");
     }
     let reset = r#"{"topic": "orders", "beginning": true}"#;
-    assert_eq!(http.post("/v1/groups/billing/reset/preview", reset).ok()["queues"], 1);
+    assert_eq!(
+        http.post("/v1/groups/billing/reset/preview", reset).ok()["queues"],
+        broker_groups(&cluster).len()
+    );
     http.assert_drained(group);
     http.post("/v1/groups/billing/reset", reset).ok();
     assert_eq!(http.receive(group, "", 1)[0]["body"], "hello");

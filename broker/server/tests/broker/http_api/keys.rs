@@ -67,7 +67,9 @@ fn a_compacted_topic_keeps_the_latest_message_of_each_key_across_a_restart() {
         let path = format!("/v1/topics/prices/messages?stored_within.to_ms=9000000000000&from.group={group}");
         items(&http.get(&path).ok()["messages"]).len()
     };
-    eventually("compaction", || (stored_in("g") + stored_in("h") == 7).then_some(()));
+    eventually("compaction", || {
+        (broker_groups(&cluster).into_iter().map(stored_in).sum::<usize>() == 7).then_some(())
+    });
     check_latest();
     cluster.nodes[0].shut_down();
     cluster.nodes[0].start();

@@ -30,6 +30,7 @@ fn messages_cross_between_http_and_grpc_through_every_node() {
         node.send("orders", query, MARKUP)["offset"].clone()
     });
     assert_eq!(sent.collect::<Vec<_>>(), [0, 0, 0]);
+    let host = nodes[0].broker_group_of("orders");
 
     let huge = gzip(&vec![b'x'; 4 * 1024 * 1024 + 1]);
     cluster.nodes[0].at_edge(async |_| {
@@ -58,7 +59,7 @@ fn messages_cross_between_http_and_grpc_through_every_node() {
     let first = with_id("order-1");
     assert_eq!(
         (text(&first["body"]), text(&first["tag"]), text(&first["broker_group"])),
-        (MARKUP, "<b>", "g")
+        (MARKUP, "<b>", host.as_str())
     );
     assert_eq!((&first["properties"], &first["attempt"]), (&json!({ "a.b": "é", "c": "" }), &json!(1)));
     assert_eq!(

@@ -41,6 +41,11 @@ fn start_with(nodes: usize, adjust: impl Fn(&mut BrokerConfig)) -> Cluster {
     })
 }
 
+/// Includes those that `LEDGERMQ_TEST_GROUPS` adds.
+fn broker_groups(cluster: &Cluster) -> Vec<&str> {
+    cluster.nodes[0].config.groups.iter().map(|group| group.name.as_str()).collect()
+}
+
 fn enforce_access(config: &mut BrokerConfig) {
     let file = |extension: &str, text: &str| {
         let path = config.storage.data_dir.with_extension(extension);
@@ -146,6 +151,14 @@ impl Http {
 
     fn send(&self, topic: &str, query: &str, body: impl AsRef<[u8]>) -> Value {
         self.post(&format!("/v1/topics/{topic}/messages?{query}"), body).ok()
+    }
+
+    /// The broker group of a topic's only message.
+    fn broker_group_of(&self, topic: &str) -> String {
+        let mut queues = items(&self.get(&format!("/v1/topics/{topic}")).ok()["queues"]);
+        queues.retain(|queue| queue["max_offset"] != "0");
+        assert_eq!(texts(&queues, "max_offset"), ["1"]);
+        text(&queues[0]["group"]).to_owned()
     }
 
     /// Waits for exactly this many messages. `group` is the path of a consumer group.

@@ -24,12 +24,12 @@ pub(super) fn create_in(http: &Http, group: &str, topic: &str, message_type: &st
     http.request("PUT", &format!("/v1/topics/{topic}"), create.to_string()).ok();
 }
 
-/// The number of messages that `g` and `h` have stored.
+/// The number of messages that `h` has stored, after that of all other broker groups.
 pub(super) fn stored(http: &Http, topic: &str) -> [u64; 2] {
     let queues = items(&http.get(&format!("/v1/topics/{topic}")).ok()["queues"]);
     let end =
         |queue: &Value| queue["max_offset"].to_string().trim_matches('"').parse::<u64>().expect("an offset");
-    ["g", "h"].map(|group| queues.iter().filter(|queue| queue["group"] == group).map(end).sum())
+    [false, true].map(|is_h| queues.iter().filter(|queue| (queue["group"] == "h") == is_h).map(end).sum())
 }
 
 /// Messages for the topic `t`, each with its id as its key.

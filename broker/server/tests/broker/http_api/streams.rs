@@ -3,7 +3,7 @@
 use ledgermq_broker::config::GroupEntry;
 use serde_json::json;
 
-use super::{Http, sorted_bodies, start, start_with};
+use super::{Http, broker_groups, sorted_bodies, start, start_with};
 
 #[test]
 fn a_stream_keeps_to_its_window_wherever_it_is_acknowledged_and_ends_with_its_node() {
@@ -51,7 +51,11 @@ fn a_tail_follows_a_topic_in_two_broker_groups_from_before_it_exists_until_it_is
     }
     let seen = early.messages(bodies.len());
     assert_eq!(sorted_bodies(&seen), bodies);
-    assert!(["g", "h"].iter().all(|group| seen.iter().any(|message| message["broker_group"] == *group)));
+    assert!(
+        broker_groups(&cluster)
+            .iter()
+            .all(|group| seen.iter().any(|message| message["broker_group"] == *group))
+    );
     assert_eq!(
         sorted_bodies(&http.events("GET", "/v1/topics/orders/events?from=1h&sql=n%3E9").messages(2)),
         bodies[10..]
@@ -83,7 +87,7 @@ fn a_tail_follows_a_topic_in_two_broker_groups_from_before_it_exists_until_it_is
     http.get("/v1/topics/wide/events").problem(
         400,
         "BAD_REQUEST",
-        "has 66 queues; one stream reads at most 64",
+        &format!("has {} queues; one stream reads at most 64", 33 * broker_groups(&cluster).len()),
     );
     http.events("GET", "/v1/topics/wide/events?broker_group=h");
 }
@@ -95,17 +99,24 @@ fn a_tail_that_resumes_behind_the_retention_is_told_of_the_gap() {
     http.request("PUT", "/v1/topics/orders?queues=1", "").ok();
     http.send("orders", "", "expires");
     let after = http.events("GET", "/v1/topics/orders/events?from=beginning").message().id;
-    assert!(after.starts_with("g~") && after.ends_with("/0:1"), "{after}");
+    let (host, groups) = (http.broker_group_of("orders"), broker_groups(&cluster));
+    let index = groups.iter().position(|group| *group == host).expect("a broker group");
+    let positions = Vec::from_iter(after.split(';'));
+    assert_eq!(positions.len(), groups.len(), "{after}");
+    assert!(
+        positions[index].starts_with(&format!("{host}~")) && positions[index].ends_with("/0:1"),
+        "{after}"
+    );
     http.request("PUT", "/v1/topics/orders/retention?retention_ms=1000", "").ok();
-    let first_offset = || http.get("/v1/topics/orders").ok()["queues"][0]["min_offset"].clone();
+    let first_offset = || http.get("/v1/topics/orders").ok()["queues"][index]["min_offset"].clone();
     crate::support::eventually("the message to expire", || (first_offset() == "1").then_some(()));
     let gap = http
-        .with("Last-Event-ID", "g/0:0")
+        .with("Last-Event-ID", &Vec::from_iter(groups.iter().map(|group| format!("{group}/0:0"))).join(";"))
         .events("GET", "/v1/topics/orders/events")
         .next()
         .expect("an event");
     assert_eq!((gap.name.as_str(), gap.id.as_str()), ("gap", after.as_str()));
-    assert_eq!(gap.data, json!({ "broker_group": "g", "queue": 0, "from_offset": 0, "to_offset": 1 }));
+    assert_eq!(gap.data, json!({ "broker_group": host, "queue": 0, "from_offset": 0, "to_offset": 1 }));
 }
 
 #[test]
@@ -135,8 +146,9 @@ fn an_event_id_of_a_deleted_topic_skips_nothing_in_its_successor() {
     let http = Http::of(&cluster.nodes[0]);
     let create = || {
         http.request("PUT", "/v1/topics/orders?queues=1", "").ok();
-        http.send("orders", "", "first");
-        http.send("orders", "", "second");
+        // A batch stays in one broker group, so its messages have an order.
+        let batch = json!({ "messages": [{ "body": "first" }, { "body": "second" }] });
+        http.post("/v1/topics/orders/batch", batch.to_string()).ok();
     };
     create();
     let id = http.events("GET", "/v1/topics/orders/events?from=beginning").message().id;
