@@ -102,6 +102,24 @@ fn creating_a_topic_again_gives_its_new_parts_its_settings() {
     };
     administer(node, async |admin, context| admin.configure_topic(context, configure).await)
         .expect("configured");
+    create(node, "t", MessageType::Normal, 2, &["h"]);
+    // While the parts disagree, a new one could expire the keys of a compacted topic.
+    let rejected = administer(node, async |admin, context| {
+        let in_g = |policy: &str| wire::ConfigureTopicRequest {
+            name: "t".to_owned(),
+            groups: vec!["g".to_owned()],
+            settings: [CLEANUP_POLICY.to(policy)].into(),
+        };
+        admin.configure_topic(context, in_g("compact")).await.expect("configured");
+        let spread = wire::SpreadTopicRequest { name: "t".to_owned(), groups: Vec::new() };
+        let rejected = admin.spread_topic(context, spread).await;
+        admin.configure_topic(context, in_g("compact,delete")).await.expect("configured");
+        rejected
+    });
+    assert!(
+        rejected.as_ref().is_err_and(|error| error.message.contains("differ in its cleanup.policy")),
+        "{rejected:?}"
+    );
     create(node, "t", MessageType::Normal, 2, &[]);
     for hosted in cluster.nodes.iter().map(Node::hosted) {
         let topic = hosted.state().topic("t").expect("a part");
@@ -124,6 +142,24 @@ fn a_spread_beyond_the_queues_that_mqtt_reads_changes_nothing() {
     });
     assert!(rejected.as_ref().is_err_and(|error| error.message.contains("300 queues")), "{rejected:?}");
     assert!(cluster.nodes[1..].iter().all(|node| node.hosted().state().topic("plant").is_none()));
+}
+
+#[test]
+fn mqtt_binds_a_topic_and_follows_its_spread_while_another_group_is_down() {
+    let mut cluster = start();
+    cluster.nodes[2].kill();
+    let node = &cluster.nodes[0];
+    create(node, "plant", MessageType::Normal, 1, &["g"]);
+    administer(node, async |admin, context| {
+        admin.edge().mqtt().bind_default_topic(context).await.expect("bound");
+        let bind = wire::BindDeviceTopicRequest { topic: "plant".to_owned() };
+        admin.bind_device_topic(context, bind).await.expect("bound");
+        let spread = wire::SpreadTopicRequest { name: "plant".to_owned(), groups: vec!["h".to_owned()] };
+        admin.spread_topic(context, spread).await.expect("spread");
+    });
+    eventually("the new stream", || {
+        (node.hosted().state().bindings().topics.get("plant")?.streams.len() == 2).then_some(())
+    });
 }
 
 #[test]

@@ -1,5 +1,11 @@
 //! A broker group leaves the cluster.
 
+use ledgermq_common::GroupName;
+use ledgermq_common::topic_config::perm;
+use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse};
+use ledgermq_proto::admin::group_operation::Operation;
+use ledgermq_proto::admin::{GroupOperation, SetRevokedPerm};
+
 use super::spread::{create_in, numbered, send, send_late, stored, two_groups};
 use super::*;
 
@@ -9,6 +15,24 @@ fn wait_for(http: &Http, stage: &str) -> Vec<Value> {
     eventually(stage, || {
         Some(http.get(REMOVAL).ok()).filter(|of| of["stage"] == stage).map(|of| items(&of["obstacles"]))
     })
+}
+
+fn findings_about_h(http: &Http) -> Vec<String> {
+    let mut findings = items(&http.get("/v1/health").ok()["findings"]);
+    findings.retain(|finding| finding["group"] == "h");
+    texts(&findings, "code")
+}
+
+/// As `mqadmin addWritePerm` does. Returns the reason for its rejection.
+fn add_write_permission(node: &Node) -> String {
+    let operation = Some(Operation::SetRevokedPerm(SetRevokedPerm { mask: perm::WRITE.into(), revoked: 0 }));
+    let request = GroupRequest::Operation(GroupOperation { operation });
+    let (group, context) =
+        (GroupName::parse("h").expect("a name"), CallContext::internal(crate::support::PATIENCE));
+    match node.at_edge(async |edge| edge.router().call(&group, &context, &request).await) {
+        Ok(GroupResponse::Refused(refused)) => refused.message,
+        other => panic!("not rejected: {other:?}"),
+    }
 }
 
 fn send_step(http: &Http, step: u32) {
@@ -51,6 +75,14 @@ fn a_broker_group_is_removed_when_it_owes_nothing_also_after_a_cancellation_and_
     let before = in_h();
 
     assert_eq!(texts(&close(), "topic"), ["t", "steps"]);
+    assert_eq!(findings_about_h(&http), ["group_leaving", "single_replica"]);
+    assert!(add_write_permission(&cluster.nodes[0]).contains("--cancel"));
+    let compact = json!({ "settings": { "cleanup.policy": "compact" } }).to_string();
+    http.request("PATCH", "/v1/topics/t/config", compact).problem(
+        409,
+        "PRECONDITION_FAILED",
+        "being removed",
+    );
     (0..16).for_each(|id| send(&cluster.nodes[0], numbered(id..id + 1)));
     assert!(!send_late(&cluster.nodes[0], "h", &numbered(99..100)));
     send_step(&http, 1);
@@ -79,6 +111,8 @@ fn a_broker_group_is_removed_when_it_owes_nothing_also_after_a_cancellation_and_
     assert_eq!(texts(&wait_for(&http, "closed"), "topic"), ["t"]);
     http.ack(plain, &leased).ok();
     wait_for(&http, "removed");
+    assert!(items(&http.get("/v1/cluster").ok()["groups"]).iter().all(|group| group["name"] != "h"));
+    assert_eq!(findings_about_h(&http), [""; 0]);
 
     send_step(&http, 3);
     work(8);

@@ -65,6 +65,20 @@ fn batches_of_every_codec_are_fetched_byte_for_byte_through_every_node() {
     let delivered = |node| metric(node, "rocketmq_messages_out_total", "orders.eu");
     assert!(cluster.nodes.iter().map(delivered).sum::<u64>() >= 3 * 8 * 15);
 
+    // A producer without idempotence ties a topic to its partition numbers, also if it has not created it.
+    let (node, mut writer) = (&cluster.nodes[0], Client::of(&cluster.nodes[0]));
+    let is_blocked = || {
+        let removal = admin(node, "GET", "/v1/cluster/groups/g2/removal", &Value::Null);
+        let obstacles = removal["obstacles"].as_array().expect("obstacles");
+        obstacles.iter().any(|of| of["topic"] == "plain" && of["is_blocking"] == true)
+    };
+    admin(node, "PUT", "/v1/topics/plain?queues=1", &Value::Null);
+    assert!(!is_blocked());
+    for partition in 0..2 {
+        writer.append("plain", partition, &sent[0]);
+    }
+    assert!(is_blocked());
+
     // A fetch of two broker groups returns when either has a record.
     let mut reader = Client::of(&cluster.nodes[1]);
     for index in 0..2 {
