@@ -68,6 +68,7 @@ codes! {
     MessagesHidden "messages_hidden",
     FiltersDiffer "filters_differ",
     DeadLetters "dead_letters",
+    TopicPartlyDeleted "topic_partly_deleted",
     SettingInactive "setting_inactive",
     UpgradePending "upgrade_pending",
     GroupStandby "group_standby",
@@ -155,6 +156,7 @@ impl Problem {
             | Self::LogDiverged
             | Self::HistoryConflict => Severity::Critical,
             Self::DeadLetters
+            | Self::TopicPartlyDeleted
             | Self::SettingInactive
             | Self::UpgradePending
             | Self::GroupStandby

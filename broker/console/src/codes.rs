@@ -156,6 +156,10 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::DeadLetters => {
             texts!("消费者组 {consumer_group} 有 {n} 条死信消息。", "请查明原因，修复后重新投递。")
         }
+        Problem::TopicPartlyDeleted => texts!(
+            "主题 {topic} 在其 {count} 个 Broker 组中缺失，相应的 Kafka 分区已离线。",
+            "请执行 `ledgermq admin topic spread {topic_word}` 重新创建队列，或删除该主题。"
+        ),
         Problem::SettingInactive => texts!(
             "主题 {topic} 的 {detail} 设置于该功能生效之前，目前未启用。",
             "如需按它删除消息，请在特性级别 4 下执行 `ledgermq admin topic set {topic_word} {detail}`。"

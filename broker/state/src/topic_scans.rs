@@ -3,7 +3,7 @@
 
 use super::applied::{Applied, Topic};
 use super::machine::BrokerState;
-use super::names::TopicId;
+use super::names::{CatalogId, TopicId};
 use super::questions::TopicView;
 
 const SCAN_CHUNK: usize = 1_024;
@@ -38,6 +38,22 @@ impl BrokerState {
             let has_own = topic.queues.iter().any(|range| range.min < range.max);
             (has_own || applied.lite.of_parent(id).next().is_some()).then_some(id)
         })
+    }
+
+    /// The topics of the directory that were deleted in some of their broker groups, with the number of those groups.
+    pub fn partly_deleted_topics(&self) -> Vec<(String, usize)> {
+        let (mut selected, mut cursor) = (Vec::new(), Some(CatalogId(0)));
+        while let Some(after) = cursor.take() {
+            let applied = self.applied_state();
+            for (&id, topic) in applied.catalog.topics.after(after).take(SCAN_CHUNK) {
+                let deleted = topic.entry.parts.iter().filter(|part| part.queues == 0).count();
+                if (1..topic.entry.parts.len()).contains(&deleted) {
+                    selected.push((topic.entry.name.clone(), deleted));
+                }
+                cursor = Some(id);
+            }
+        }
+        selected
     }
 
     /// The messages that the queues of the existing topics have ever had.

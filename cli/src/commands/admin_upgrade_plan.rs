@@ -13,6 +13,9 @@ use crate::table::table;
 const REMEDY: &str = "The upgrade keeps every part as it is and deletes nothing, so each broker group goes on applying its own \
                       value.\nChoose one with `ledgermq admin topic set TOPIC SETTING=VALUE`, before or after the upgrade.";
 
+const PARTLY_DELETED_REMEDY: &str = "Finish the deletion with `ledgermq admin topic delete TOPIC`. Unless it is a FIFO topic that has \
+                                     grown,\n`ledgermq admin topic spread TOPIC` creates the missing queues again instead.";
+
 pub async fn show(admin: &Admin, only: Option<String>) -> anyhow::Result<(String, Value)> {
     let (mut lines, mut levels) = (Vec::new(), Vec::new());
     let groups = admin.cluster_status(wire::ClusterStatusRequest {}).await?.groups;
@@ -38,7 +41,21 @@ pub async fn show(admin: &Admin, only: Option<String>) -> anyhow::Result<(String
     let bindings = admin.list_device_bindings(wire::ListDeviceBindingsRequest {}).await?.bindings;
     let (mut shown, mut conflicts, mut bound_queues) =
         (table(&["topic", "setting", "values"]), Vec::new(), 0);
+    let findings = admin.check_health(wire::CheckHealthRequest::default()).await?.findings;
+    if let Some(failure) =
+        findings.iter().find(|of| ["no_leader", "group_unavailable"].contains(&of.code.as_str()))
+    {
+        lines.push(format!("partly deleted topics may be missing below. {}", failure.message));
+    }
+    let offline = BTreeSet::from_iter(
+        findings.iter().filter(|of| of.code == "topic_partly_deleted").map(|of| &of.topic),
+    );
+    let (mut remains, mut partly_deleted) = (table(&["partly deleted topic", "remains in"]), Vec::new());
     for topic in admin.list_topics(wire::ListTopicsRequest {}).await?.topics {
+        if offline.contains(&topic.name) || lacks_queues_of_its_generation(admin, &topic).await? {
+            remains.add_row([topic.name.clone(), topic.groups.join(", ")]);
+            partly_deleted.push(json!({ "topic": topic.name, "groups": topic.groups }));
+        }
         let is_bound = bindings.iter().any(|binding| binding.topic == topic.name);
         if topic.groups.len() == 1 && !is_bound {
             continue;
@@ -65,13 +82,28 @@ pub async fn show(admin: &Admin, only: Option<String>) -> anyhow::Result<(String
         0 => "the broker groups agree about the settings of all topics".to_owned(),
         _ => format!("\n{shown}\n\n{REMEDY}"),
     });
+    if !partly_deleted.is_empty() {
+        lines.push(format!("\n{remains}\n\n{PARTLY_DELETED_REMEDY}"));
+    }
     if bound_queues > STREAMS_MAX {
         lines.push(format!(
             "the topics that are bound to MQTT have {bound_queues} queues, and subscribers read only {STREAMS_MAX}; \
              unbind one with `ledgermq admin mqtt unbind`"
         ));
     }
-    Ok((lines.join("\n"), json!({ "groups": levels, "conflicts": conflicts, "mqtt_queues": bound_queues })))
+    let value = json!({
+        "groups": levels, "conflicts": conflicts, "partly_deleted": partly_deleted, "mqtt_queues": bound_queues,
+    });
+    Ok((lines.join("\n"), value))
+}
+
+/// Before the upgrade, the home group knows only the topics that have partition numbers.
+async fn lacks_queues_of_its_generation(admin: &Admin, topic: &wire::Topic) -> anyhow::Result<bool> {
+    if topic.generation == 0 {
+        return Ok(false);
+    }
+    let shown = admin.show_topic(wire::ShowTopicRequest { name: topic.name.clone() }).await?;
+    Ok(shown.generations.iter().any(|of| of.state == "current" && of.queues as usize > shown.queues.len()))
 }
 
 /// Queue counts and permissions may differ by design, and a setting without an effect does no harm.

@@ -11,6 +11,7 @@ mod leadership;
 mod manual;
 mod mqtt_clients;
 mod nodes;
+mod upgrade_plan;
 
 use std::time::{Duration, Instant};
 

@@ -168,6 +168,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             format!("Consumer group {consumer_group} has {}.", counted("dead letter")),
             format!("Inspect them with `ledgermq admin dlq list {group_argument}`, and redrive them after the fix."),
         ),
+        Problem::TopicPartlyDeleted => (
+            format!("Topic {topic} is missing in {count} of its broker groups, so its Kafka partitions there are offline."),
+            format!("Create its queues again with `ledgermq admin topic spread {topic_argument}`, or delete the topic."),
+        ),
         Problem::SettingInactive => (
             format!("Topic {topic} has {detail}, which was set while it had no effect, and stays inactive."),
             format!("To have it delete messages, run `ledgermq admin topic set {topic_argument} {detail}` at feature level 4."),

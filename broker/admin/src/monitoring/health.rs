@@ -74,7 +74,8 @@ fn report(findings: Vec<Finding>, checked_ms: u64) -> wire::HealthReport {
     findings.retain(|finding| {
         let of_code = listed.entry(finding.code.clone()).or_default();
         *of_code += usize::from(!finding.topic.is_empty() || !finding.consumer_group.is_empty());
-        *of_code <= LISTED_MAX
+        // `admin cluster upgrade --dry-run` lists these topics.
+        *of_code <= LISTED_MAX || finding.code == Problem::TopicPartlyDeleted.code()
     });
     findings.iter_mut().for_each(describe);
     let worst = findings.first().map(Finding::severity).filter(|severity| *severity > Severity::Notice);

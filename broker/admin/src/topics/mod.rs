@@ -315,7 +315,7 @@ async fn delete_parts(cluster: &Cluster, name: &TopicName, only: Option<&GroupNa
     }
 }
 
-/// Removes a deleted topic from the partition catalog. If this fails, the next topic of that name replaces the entry.
+/// Brings the partition catalog up to date after an unrecorded change. If this fails, a later lookup does it.
 async fn update_catalog(cluster: &Cluster, name: &TopicName) {
     let deadline = cluster.context().deadline.min(Instant::now() + CATALOG_UPDATE_WITHIN);
     let context = CallContext { deadline, ..cluster.context().clone() };

@@ -32,7 +32,11 @@ pub async fn spread(
         let (groups, before) =
             (topics::groups_to_use(cluster, &draft, &request.groups)?, topics::merge(&draft.described));
         plan(cluster, &mut draft, &name, &groups).await?;
+        let is_recorded = draft.is_recorded();
         if draft.run().await? {
+            if !is_recorded {
+                topics::update_catalog(cluster, &name).await;
+            }
             break before.unwrap_or_default();
         }
     };

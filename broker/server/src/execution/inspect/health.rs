@@ -77,6 +77,11 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
             Some(Finding { topic, detail, ..Problem::SettingInactive.finding() })
         },
     )));
+    findings.extend(greatest(state.partly_deleted_topics().into_iter().map(|(topic, groups)| Finding {
+        topic,
+        count: groups as u64,
+        ..Problem::TopicPartlyDeleted.finding()
+    })));
     findings.extend(hosted.differing_filters(FINDINGS_MAX).into_iter().map(|(consumer_group, topic, _)| {
         Finding { consumer_group, topic, ..Problem::FiltersDiffer.finding() }
     }));
