@@ -64,7 +64,7 @@ fn check(directory: &Path) -> anyhow::Result<(String, Value)> {
 
 fn told(restored: &[Restored]) -> (String, Value) {
     let (mut lines, mut rows) = (Vec::new(), Vec::new());
-    for Restored { group, node, end, gap, cut_at } in restored {
+    for Restored { group, node, end, gap, cut_at, is_standby } in restored {
         lines.push(match end {
             Some(end) if end.at.get() == 0 => {
                 format!("{group}: restored; the group had no activity before that time")
@@ -77,10 +77,16 @@ fn told(restored: &[Restored]) -> (String, Value) {
         lines.extend(gap.iter().map(|gap| {
             format!("{group}: the messages before log offset {} were not in the backup", gap.log_start)
         }));
+        if *is_standby {
+            lines.push(format!(
+                "{group}: on standby, as at that time; after the start, run `ledgermq admin cluster add-group {group}`"
+            ));
+        }
         let (index, at_ms) = end.map(|end| (end.index, end.at.get())).unzip();
-        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some() }));
+        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some(), "standby": is_standby }));
     }
-    let cut = cut_line(restored.len(), restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));
+    let active = restored.iter().filter(|group| !group.is_standby).count();
+    let cut = cut_line(active, restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));
     let next = "next, start all nodes, the restored ones first; messages older than their retention expire immediately";
     (format!("{}{cut}\n{next}", lines.join("\n")), json!(rows))
 }

@@ -337,3 +337,43 @@ async fn broker_groups_are_restored_to_one_instant() -> Result<()> {
     }
     bed.passed().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_has_the_broker_groups_of_its_time() -> Result<()> {
+    let backup = tempfile::tempdir()?;
+    let mut bed = Bed::stable(|plan| {
+        of_new_name(plan);
+        (plan.brokers, plan.groups, plan.standby_groups) = (1, 2, 1);
+    })
+    .await?;
+    let back_up = |bed: &Bed| bed.admin(&["backup", "--to", &backup.path().display().to_string()]);
+    let now = || SystemClock.now().get().to_string();
+    let restore_to = async |bed: &mut Bed, options: &[&str]| {
+        empty(bed, &[1])?;
+        restore(bed, backup.path(), options)?;
+        start(bed, &[1]).await
+    };
+    let groups_of_new_topic = |bed: &Bed, topic: &str| {
+        bed.admin(&["topic", "create", topic, "--queues", "1"])?;
+        bed.admin(&["topic", "show", topic])?["queues"].as_array().map(Vec::len).context("queues")
+    };
+    assert_eq!(groups_of_new_topic(&bed, "first")?, 1);
+    let on_standby = now();
+    bed.admin(&["cluster", "add-group", "group-2"])?;
+    let added = now();
+    back_up(&bed)?;
+    bed.admin(&["cluster", "remove-group", "group-2", "--retry-window", "1ms"])?;
+    back_up(&bed)?;
+
+    restore_to(&mut bed, &["--until", &added, "--no-cut"]).await?;
+    assert_eq!(groups_of_new_topic(&bed, "second")?, 2);
+    restore_to(&mut bed, &["--until", &on_standby]).await?;
+    assert_eq!(groups_of_new_topic(&bed, "second")?, 1);
+    bed.admin(&["cluster", "add-group", "group-2"])?;
+    assert_eq!(groups_of_new_topic(&bed, "third")?, 2);
+    // Before its first entry. `add-group` needs the feature level of that entry.
+    restore_to(&mut bed, &["--until", "1h"]).await?;
+    bed.admin(&["cluster", "add-group", "group-2"])?;
+    assert_eq!(groups_of_new_topic(&bed, "first")?, 2);
+    bed.passed().await
+}

@@ -24,6 +24,7 @@ const PAUSE_LIMIT_MIN: Duration = Duration::from_millis(100);
 /// Slow cuts are taken less often, so that few requests meet a pause.
 const INTERVAL_PER_PAUSE: u32 = 200;
 const STRETCHED_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) async fn execute(hosted: &HostedGroup, step: &CutStep) -> Result<CutStepResult, Ended> {
@@ -64,10 +65,13 @@ fn position(hosted: &HostedGroup) -> CutStepResult {
     CutStepResult { end: Some(end), log_time_ms: hosted.state.now().get(), pause_id: 0 }
 }
 
-/// Logs a cut every `interval` in which any log has grown, while this replica leads the home group.
+/// Logs a cut every `interval` in which any log has grown, while this replica leads the home group. With an
+/// interval of zero, it logs only the cut that follows the removal of the last other group.
 pub async fn keep_cuts(hosted: Weak<HostedGroup>, edge: Edge, interval: Duration) {
     let (mut took, mut current_at) = (Duration::ZERO, Instant::now());
-    while !interval.is_zero() {
+    let (is_periodic, interval) =
+        if interval.is_zero() { (false, REMOVAL_CHECK_INTERVAL) } else { (true, interval) };
+    loop {
         tokio::time::sleep(interval.max((took * INTERVAL_PER_PAUSE).min(STRETCHED_INTERVAL_MAX))).await;
         let (Some(hosted), cluster) = (hosted.upgrade(), edge.topology().cluster()) else { return };
         let Some(cluster) = cluster else { continue };
@@ -75,9 +79,11 @@ pub async fn keep_cuts(hosted: Weak<HostedGroup>, edge: Edge, interval: Duration
             return;
         }
         // A cut of the home group alone tells a restore that the others were removed.
-        let has_others =
-            cluster.groups.len() > 1 || hosted.state.last_cut().is_some_and(|cut| cut.ends.len() > 1);
-        if has_others
+        let is_wanted = match cluster.groups.len() {
+            1 => hosted.state.last_cut().is_some_and(|cut| cut.ends.len() > 1),
+            _ => is_periodic,
+        };
+        if is_wanted
             && hosted.leads()
             && hosted.state.feature_level() >= features::CUTS
             && let Err(error) = cut_if_grown(&hosted, &edge, &mut took).await

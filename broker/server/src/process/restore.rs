@@ -80,6 +80,8 @@ pub struct Restored {
     pub gap: Option<Gap>,
     /// The time of the cut at which all groups end.
     pub cut_at: Option<UnixMillis>,
+    /// The group was added after the target.
+    pub is_standby: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -113,7 +115,7 @@ pub async fn restore(
     let mut backup = Backup::open(from)?;
     let limit = &Limit::choose(from, &mut backup, target)?;
     let cut_at = limit.cut.as_ref().map(|cut| UnixMillis(cut.at_ms));
-    let groups = match_groups(config, &backup, target.until).map_err(RestoreError::Refused)?;
+    let mut groups = match_groups(config, &backup, target.until).map_err(RestoreError::Refused)?;
     let root = &config.storage.data_dir;
     let (unfinished, finished) = (root.join(UNFINISHED), root.join("groups"));
     refuse_data(root, &finished)?;
@@ -125,6 +127,13 @@ pub async fn restore(
     // The space of an interrupted restore is freed first.
     if !unfinished.exists() {
         refuse_small_disk(root, needed_bytes)?;
+    }
+    // Only `add-group` gives such a group the settings of the consumer groups.
+    let mut standby = Vec::new();
+    for (entry, saved) in &groups {
+        if entry.standby && !limit.has_added(saved)? {
+            standby.push(entry.id);
+        }
     }
     let mut gaps = Vec::new();
     for (_, saved) in &here {
@@ -150,20 +159,21 @@ pub async fn restore(
     }
     let (maps, mut restored) = (MapKeeper::load(config), Vec::new());
     for (entry, saved) in &groups {
-        let (node, mut end) = (restored_on(entry), None);
+        let (node, mut end, is_standby) = (restored_on(entry), None, standby.contains(&entry.id));
         let gap = gaps.iter().find(|gap| gap.group == entry.name).cloned();
         if node == config.node.id {
             let directory = unfinished.join(entry.id.to_string());
             data_dir.create_durably(&directory.join("log"))?;
             let (log_end, identity) =
-                write_log(config, entry, saved, &directory, limit, gap.as_ref()).await?;
+                write_log(config, entry, saved, &directory, limit, gap.as_ref(), is_standby).await?;
             end = Some(log_end);
             maps.note_replica(GroupId(entry.id), Some(identity));
             File::create(directory.join(NOT_REPLICATED))?.sync_all()?;
             File::open(&directory)?.sync_all()?;
         }
-        restored.push(Restored { group: entry.name.clone(), node, end, gap, cut_at });
+        restored.push(Restored { group: entry.name.clone(), node, end, gap, cut_at, is_standby });
     }
+    groups.retain(|(entry, _)| !standby.contains(&entry.id));
     activate_added_groups(&maps, &groups);
     maps.save()?;
     fs::rename(unfinished, finished)?;
@@ -273,6 +283,7 @@ async fn write_log(
     directory: &Path,
     limit: &Limit,
     gap: Option<&Gap>,
+    is_standby: bool,
 ) -> Result<(LogEnd, GroupIdentity), RestoreError> {
     let store = StoreConfig {
         segment_bytes: saved.segment_bytes(),
@@ -285,13 +296,20 @@ async fn write_log(
         Some(base) => BrokerState::feature_level_of_snapshot(base.body)?,
         None => FeatureLevel::FIRST,
     };
-    let mut end = LogEnd::default();
+    let (mut end, mut initial_level) = (LogEnd::default(), None);
     'log: for file in saved.log_files() {
         let mut file = file?;
         while let Some(chunk) = file.next_chunk()? {
             let mut entries = Vec::new();
             for entry in BackupEntries::decode(chunk)?.entries {
                 if !end.advance(&entry, saved, limit) {
+                    // A group that is newer than the target still gets the feature level at which it began.
+                    if end.at.get() == 0
+                        && let Some(Command::RaiseFeatureLevel(raise)) = check::short_command(&entry)
+                    {
+                        level = level.max(raise.level);
+                        initial_level = Some(Command::RaiseFeatureLevel(raise).encode(end.at));
+                    }
                     import.append(&entries).await?;
                     break 'log;
                 }
@@ -304,7 +322,7 @@ async fn write_log(
         }
     }
     // A roster in the log names the nodes of the old cluster.
-    let new_roster = (saved.roster_version() > 0).then(|| {
+    let new_roster = (saved.roster_version() > 0 && !is_standby).then(|| {
         let nodes = config.nodes.iter().filter(|node| group.members.contains(&node.id));
         Command::SetRoster(roster::of_nodes(saved.roster_version() + 1, nodes)).encode(end.at)
     });
@@ -312,7 +330,11 @@ async fn write_log(
     let release = gap.map(|gap| Command::ReleaseLog(ReleaseLog { below: gap.log_start }).encode(end.at));
     let members = group.members.iter().copied().map(NodeId).collect();
     let import = import.with_founding(Founding { at: SystemClock.now(), members, is_repeat: false });
-    let commands = recover::begin_history(level, end.at).into_iter().chain(new_roster).chain(release);
+    let commands = initial_level
+        .into_iter()
+        .chain(recover::begin_history(level, end.at))
+        .chain(new_roster)
+        .chain(release);
     Ok((end, import.finish(config.advertised_peer(), commands).await?))
 }
 

@@ -207,3 +207,20 @@ fn removing_a_group_keeps_the_id_of_a_topic_that_was_deleted_there_before() {
     // Kafka's offsets are stored under this id.
     assert_eq!(id(), Some(before));
 }
+
+/// Otherwise `restore --until` would go back to the last backup before the removal, however late its time.
+#[test]
+fn a_home_group_that_is_left_alone_logs_a_cut_although_periodic_cuts_are_off() {
+    let cluster = Cluster::start_with(1, |config| {
+        config.groups.push(GroupEntry { id: 2, name: "h".to_owned(), ..config.groups[0].clone() });
+        config.cluster.cut_interval_ms = 0;
+    });
+    let node = &cluster.nodes[0];
+    administer(node, async |admin, context| {
+        admin.create_cut(context, wire::CreateCutRequest {}).await.expect("a cut");
+        let remove =
+            wire::RemoveGroupRequest { group: "h".to_owned(), cancel: false, retry_window_ms: Some(0) };
+        admin.remove_group(context, remove).await.expect("accepted");
+    });
+    eventually("a cut of one group", || node.hosted().state().last_cut().filter(|cut| cut.ends.len() == 1));
+}

@@ -13,7 +13,7 @@ use ledgermq_proto::admin::backup_entries::{Entry, Kind};
 use ledgermq_state::Command;
 use prost::Message as _;
 
-use super::RestoreError;
+use super::{LogEnd, RestoreError};
 
 /// The default is the last run of the backup.
 #[derive(Debug, Clone, Copy, Default)]
@@ -30,7 +30,7 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    /// Adds to `backup` the broker groups of the cut that were removed later.
+    /// Adds to `backup` the broker groups that were removed after the target.
     pub fn choose(from: &Path, backup: &mut Backup, target: Target) -> Result<Self, RestoreError> {
         let cut = match target.until {
             _ if target.ignores_cuts => None,
@@ -40,7 +40,49 @@ impl Limit {
             _ => backup.cut.clone(),
         };
         // A group that the cut lacks was still on standby.
-        Ok(Self { until: cut.as_ref().map(|cut| UnixMillis(cut.at_ms)).or(target.until), cut })
+        let limit = Self { until: cut.as_ref().map(|cut| UnixMillis(cut.at_ms)).or(target.until), cut };
+        if let (None, Some(until)) = (&limit.cut, target.until) {
+            for entry in std::fs::read_dir(from)? {
+                if let Some(id) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok())
+                    && backup.groups.iter().all(|group| group.id() != id)
+                    && let Ok(removed) = GroupBackup::open(from, id)
+                    && removed.latest().taken_ms >= until.get()
+                    && limit.may_include(&removed, |_| true)?
+                {
+                    backup.groups.push(removed);
+                }
+            }
+        }
+        Ok(limit)
+    }
+
+    /// Whether a group that began on standby had been added by then, which gave it its first roster.
+    pub fn has_added(&self, saved: &GroupBackup) -> Result<bool, RestoreError> {
+        Ok(self.until.is_none()
+            || self.cut.as_ref().is_some_and(|cut| cut.ends.contains_key(&saved.id()))
+            || self.may_include(saved, |entry| is_command(entry, "SetRoster"))?)
+    }
+
+    /// Whether such a command is restored. A snapshot may contain any.
+    fn may_include(&self, saved: &GroupBackup, is_wanted: fn(&Entry) -> bool) -> Result<bool, RestoreError> {
+        if saved.snapshot_file().is_some() {
+            return Ok(true);
+        }
+        let mut end = LogEnd::default();
+        for file in saved.log_files() {
+            let mut file = file?;
+            while let Some(chunk) = file.next_chunk()? {
+                for entry in BackupEntries::decode(chunk)?.entries {
+                    if !end.advance(&entry, saved, self) {
+                        return Ok(false);
+                    }
+                    if entry.kind() == Kind::Command && is_wanted(&entry) {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// `at` is the log time at the entry.
@@ -99,7 +141,8 @@ fn logged_cut(from: &Path, backup: &mut Backup, until: UnixMillis) -> Result<Opt
                 next.map(|at_ms| format!(", such as {}", date_of(UnixMillis(at_ms.next_multiple_of(1_000)))));
             Err(RestoreError::Refused(format!(
                 "--until: the backup lacks a part of the cut of {}, which has the broker groups {:?}. Choose another \
-                 time{}, or restore each group by its own time with --no-cut",
+                 time{}, or restore each group by its own time with --no-cut, which leaves out a removed group \
+                 that was not copied up to that time",
                 date_of(UnixMillis(cut.at_ms)),
                 cut.ends.keys(),
                 next.unwrap_or_default()
@@ -108,9 +151,15 @@ fn logged_cut(from: &Path, backup: &mut Backup, until: UnixMillis) -> Result<Opt
     }
 }
 
+/// Spares decoding the messages.
+fn is_command(entry: &Entry, name: &str) -> bool {
+    Command::required_level(&entry.payload).is_some_and(|kind| kind.command == name)
+}
+
 fn cut_in(entry: &Entry) -> Option<Cut> {
-    // Spares decoding the messages.
-    Command::required_level(&entry.payload).filter(|kind| kind.command == "RecordCut")?;
+    if !is_command(entry, "RecordCut") {
+        return None;
+    }
     let (_, Command::RecordCut(cut)) = Command::decode(&entry.payload).ok()? else { return None };
     Some(Cut { at_ms: cut.at.get(), ends: cut.ends })
 }
