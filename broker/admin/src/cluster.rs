@@ -84,6 +84,11 @@ impl Cluster {
     /// The first broker group that may have a member which does not support `level`.
     pub(crate) async fn group_below(&self, level: FeatureLevel) -> Result<Option<GroupName>> {
         for group in self.groups()? {
+            if self.edge().router().all_know(&self.context, &group, level).await? {
+                continue;
+            }
+            // A new broker group holds requests until it has chosen its level.
+            self.as_node().call(&group, GroupRequest::ListTopics { after: String::new(), max: 1 }).await?;
             if !self.edge().router().all_know(&self.context, &group, level).await? {
                 return Ok(Some(group));
             }

@@ -3,7 +3,6 @@
 use ledgermq_common::GroupName;
 use ledgermq_common::features::DIRECTORY;
 use ledgermq_common::limits::MESSAGE_ID_WINDOW_MS;
-use ledgermq_edge::request::GroupRequest;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::removal_step::Kind;
@@ -41,12 +40,7 @@ pub(crate) async fn show(
 /// `None` if it has been removed.
 async fn present_group(cluster: &Cluster, name: &str) -> Result<Option<GroupName>> {
     let group = cluster.group(name);
-    while let Some(below) = cluster.group_below(DIRECTORY).await? {
-        // A new broker group holds requests until it has chosen its level.
-        cluster.as_node().call(&below, GroupRequest::ListTopics { after: String::new(), max: 1 }).await?;
-        if cluster.edge().router().all_know(cluster.context(), &below, DIRECTORY).await? {
-            continue;
-        }
+    if let Some(below) = cluster.group_below(DIRECTORY).await? {
         return Err(Error::failed_precondition(format!(
             "broker group {below} is below feature level {DIRECTORY}; raise it with `ledgermq admin cluster upgrade`"
         )));
