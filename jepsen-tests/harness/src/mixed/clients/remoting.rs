@@ -116,11 +116,24 @@ fn properties(request: &Request, number: usize, body: &[u8]) -> anyhow::Result<P
 pub struct RemotingReader {
     connection: Connection,
     positions: BTreeMap<Queue, i64>,
+    committed: BTreeMap<Queue, i64>,
     /// The offsets after the deliveries of the last poll.
     pulled: Vec<(Queue, i64)>,
 }
 
 impl RemotingReader {
+    async fn commit(&mut self, actor: &mut Actor, queue: &Queue, offset: i64) -> anyhow::Result<()> {
+        let commit = Frame::request(request::UPDATE_CONSUMER_OFFSET, 0).with_header(&CommitOffsetRequest {
+            consumer_group: actor.name.clone(),
+            topic: actor.topic.name().to_owned(),
+            queue_id: queue.id,
+            commit_offset: offset,
+        });
+        self.connection.call(actor, queue, commit, &[]).await?;
+        self.committed.insert(queue.clone(), offset);
+        Ok(())
+    }
+
     async fn position(&mut self, actor: &mut Actor, queue: &Queue) -> anyhow::Result<i64> {
         if let Some(position) = self.positions.get(queue) {
             return Ok(*position);
@@ -161,6 +174,12 @@ impl Reader for RemotingReader {
                 actor.log(format!("is moved from offset {queue_offset} to {next} of {queue}"));
             }
             if pulled.body.is_empty() {
+                // After filtered messages or a failed commit, the group would otherwise lag for ever.
+                if pulled.code == response::PULL_NOT_FOUND
+                    && next != self.committed.get(&queue).copied().unwrap_or(0)
+                {
+                    self.commit(actor, &queue, next).await?;
+                }
                 self.positions.insert(queue, next);
                 continue;
             }
@@ -185,15 +204,8 @@ impl Reader for RemotingReader {
 
     async fn settle(&mut self, actor: &mut Actor, _: Settlement) -> anyhow::Result<()> {
         self.positions.extend(self.pulled.clone());
-        for (queue, offset) in &self.pulled {
-            let commit =
-                Frame::request(request::UPDATE_CONSUMER_OFFSET, 0).with_header(&CommitOffsetRequest {
-                    consumer_group: actor.name.clone(),
-                    topic: actor.topic.name().to_owned(),
-                    queue_id: queue.id,
-                    commit_offset: *offset,
-                });
-            self.connection.call(actor, queue, commit, &[]).await?;
+        for (queue, offset) in self.pulled.clone() {
+            self.commit(actor, &queue, offset).await?;
         }
         Ok(())
     }
