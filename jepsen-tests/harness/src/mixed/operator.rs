@@ -9,6 +9,10 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use ledgermq_checkers::accounts::{Change, Clients, Effect, Reason};
+use ledgermq_client::Client;
+use ledgermq_client::proto::admin::ResolveTransactionRequest;
+use ledgermq_client::proto::admin::resolve_transaction_request::Action;
+use ledgermq_client::proto::admin::transaction_conflict::Kind;
 use ledgermq_cluster::Member::Broker;
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_faultnet::{Dice, Link};
@@ -45,6 +49,22 @@ pub fn schedule(context: &Context, duration: Duration) -> Vec<(Duration, Feature
     }
     steps.sort();
     steps
+}
+
+/// The end of a transaction that a restore or recovery lost is a conflict, which holds up a removal. Never returns; a
+/// request that keeps failing shows as a removal that does not end.
+async fn dismiss_lost_transactions(client: &Client) {
+    loop {
+        let listed = client.admin().list_transaction_conflicts(Default::default()).await.unwrap_or_default();
+        for conflict in listed.conflicts.into_iter().filter(|it| it.kind() == Kind::UnknownTransaction) {
+            let request = ResolveTransactionRequest {
+                transaction_id: conflict.transaction_id,
+                action: Action::Dismiss.into(),
+            };
+            drop(client.admin().resolve_transaction(request).await);
+        }
+        sleep(HOLD).await;
+    }
 }
 
 pub struct Operator {
@@ -339,7 +359,12 @@ impl Operator {
         self.admin(&format!("{command} --dry-run")).await?;
         self.site.groups -= 1;
         self.site.shell.timeout += 2 * RETRY_WINDOW;
-        self.interruptible(&Vec::from_iter(command.split_whitespace())).await?;
+        let client = self.site.connect(&self.site.access_points()?).await?;
+        let (command, has_lost_tail) = (Vec::from_iter(command.split_whitespace()), self.history > 0);
+        tokio::select! {
+            removed = self.interruptible(&command) => removed?,
+            () = dismiss_lost_transactions(&client), if has_lost_tail => {}
+        }
         self.site.shell.timeout -= 2 * RETRY_WINDOW;
         for topic in self.context.topics() {
             self.record(self.since(began, Effect::MovesKeys, topic));
