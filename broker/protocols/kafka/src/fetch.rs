@@ -213,7 +213,7 @@ fn data_of(call: &Call, fetched: &FetchedQueue, room: &mut Room) -> Result<Fetch
             break;
         }
         *room = Room { left: room.left.saturating_sub(bytes.len()), is_first: false };
-        let prefix = found.batch.prefix(found.base_offset.get(), histories::epoch_of(fetched.bounds));
+        let prefix = found.batch.prefix(found.base_offset.get(), histories::epoch_of(fetched.bounds.history));
         pieces.extend([Bytes::copy_from_slice(&prefix), bytes.slice(PREFIX_BYTES..)]);
     }
     Ok(FetchPartitionData {

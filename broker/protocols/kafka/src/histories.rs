@@ -3,20 +3,26 @@
 //! Every batch and offset that a consumer gets has the first leader epoch of the present history, whenever it was
 //! written. An election truncates nothing, so it fences no request.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use ledgermq_common::GroupName;
 use ledgermq_common::ids::leader_epoch;
 use ledgermq_edge::metadata::catalog::PartitionedTopic;
 use ledgermq_edge::request::records::{Bounds, Position, Seek, SeekTarget};
-use ledgermq_kafka::ErrorCode;
+use ledgermq_kafka::{ErrorCode, OffsetFetchResponsePartitions};
 
 use crate::Call;
 
 /// Epochs this close differ by elections. Two restores of one backup begin at two of a million epochs.
 const SAME_HISTORY_WITHIN: u32 = 256;
+/// How long OffsetFetch waits for the end of a partition. It must also work while a broker group is down.
+const END_WITHIN: Duration = Duration::from_millis(500);
 
 /// The first history appears as 1, because a client that tracks no epochs may commit with 0.
-pub(crate) fn epoch_of(bounds: Bounds) -> i32 {
-    bounds.history.map_or(-1, |history| history.max(1).cast_signed())
+pub(crate) fn epoch_of(history: Option<u32>) -> i32 {
+    history.map_or(-1, |history| history.max(1).cast_signed())
 }
 
 fn current_epoch(call: &Call, group: &GroupName) -> u32 {
@@ -72,4 +78,42 @@ pub(crate) async fn offset_to_commit(
         tracing::warn!(topic = %topic.name, partition = partition.index, offset, end, "lowered a commit from before a recovery");
     }
     Ok(end)
+}
+
+/// Gives committed offsets the epoch of their history, so that a consumer notices a later truncation even if it has
+/// fetched nothing until then. `histories` must have been read before the offsets: an older one only repeats records.
+///
+/// An offset that was committed beyond the end gets no epoch. A client would take it for a truncation and continue at
+/// the end, whatever its `auto.offset.reset`.
+pub(crate) async fn add_epochs(
+    call: &Call,
+    histories: &BTreeMap<GroupName, u32>,
+    offsets: Vec<(&PartitionedTopic, &mut OffsetFetchResponsePartitions)>,
+) {
+    let mut by_group: BTreeMap<&GroupName, (Vec<_>, Vec<_>)> = BTreeMap::new();
+    for (topic, offset) in offsets.into_iter().filter(|(_, of)| of.committed_offset > 0) {
+        if let Some(partition) = topic.partition(offset.partition_index.cast_unsigned())
+            && let Some(history) = histories.get(partition.group)
+        {
+            offset.committed_leader_epoch = epoch_of(Some(*history));
+            let (seeks, offsets) = by_group.entry(partition.group).or_default();
+            seeks.push(Seek { topic: topic.name.clone(), queue: partition.queue, target: SeekTarget::End });
+            offsets.push(offset);
+        }
+    }
+    let context = &call.context.by_this_node();
+    let checks = by_group.into_iter().map(|(group, (seeks, offsets))| async move {
+        let ends =
+            tokio::time::timeout(END_WITHIN, call.edge().consumer().seek(context, group, seeks, false));
+        let Ok(Ok(ends)) = ends.await else { return };
+        for (offset, found) in offsets.into_iter().zip(ends) {
+            if let Ok(Position { bounds, .. }) = found
+                && epoch_of(bounds.history) == offset.committed_leader_epoch
+                && bounds.end.get().cast_signed() < offset.committed_offset
+            {
+                offset.committed_leader_epoch = -1;
+            }
+        }
+    });
+    join_all(Vec::from_iter(checks)).await;
 }

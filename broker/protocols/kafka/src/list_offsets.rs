@@ -47,7 +47,7 @@ pub(crate) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
                 leader_epoch: result
                     .ok()
                     .filter(|_| offset.is_some())
-                    .map_or(-1, |found| histories::epoch_of(found.bounds)),
+                    .map_or(-1, |found| histories::epoch_of(found.bounds.history)),
             }
         });
         ListOffsetsTopicResponse { partitions: partitions.collect(), name: topic.name }

@@ -25,6 +25,8 @@ const PARTITIONS_PER_ENTRY: usize = 8_192;
 
 pub async fn follow_histories(hosted: Weak<HostedGroup>, edge: Edge) {
     let directory = Directory::new(edge.router().clone(), String::new());
+    // By broker group: the leader epoch whose history has been followed.
+    let mut checked = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(hosted) = hosted.upgrade() else { return };
@@ -37,20 +39,25 @@ pub async fn follow_histories(hosted: Weak<HostedGroup>, edge: Edge) {
         let Some(survey) = directory.survey().await else { continue };
         for group in survey.cluster.groups.values().filter(|group| group.id != hosted.id) {
             let epoch = survey.leaders.get(&group.name).map_or(0, |(term, _)| leader_epoch::of(*term));
-            if leader_epoch::range_start(epoch) > 0
-                && let Err(why) = follow(&hosted, &edge, group, epoch).await
-            {
-                tracing::debug!(group = %group.name, ?why, "failed to compare offsets with a new history; will retry");
+            if leader_epoch::range_start(epoch) == 0 || checked.get(&group.id) == Some(&epoch) {
+                continue;
+            }
+            match follow(&hosted, &edge, group).await {
+                Ok(()) => drop(checked.insert(group.id, epoch)),
+                Err(why) => {
+                    tracing::debug!(group = %group.name, ?why, "failed to compare offsets with a new history; will retry");
+                }
             }
         }
     }
 }
 
-async fn follow(hosted: &HostedGroup, edge: &Edge, group: &GroupView, epoch: u32) -> Result<(), Ended> {
+async fn follow(hosted: &HostedGroup, edge: &Edge, group: &GroupView) -> Result<(), Ended> {
     let from = hosted.state.followed_epoch(group.id);
-    if from == epoch {
+    let histories = edge.metadata().histories(&CallContext::internal(SEEK_WITHIN), &group.name).await?;
+    let Some(&history) = histories.get(&group.name).filter(|history| **history != from) else {
         return Ok(());
-    }
+    };
     crate::execution::mqtt::follow_history(hosted, edge, &group.name, from).await?;
     let command = |to, ends| {
         Command::FollowHistory(FollowHistory { group: group.id.get(), from, to, ends }).encode(hosted.now())
@@ -76,13 +83,13 @@ async fn follow(hosted: &HostedGroup, edge: &Edge, group: &GroupView, epoch: u32
             for ((partition, _), found) in some.iter().zip(found) {
                 // The catalog removes the offsets of a topic that was lost.
                 let Ok(found) = found else { continue };
-                // There was only an election.
+                // `from` is an epoch of the present history.
                 let Some(end) = found.history_end() else { break 'pages };
                 ends.insert(*partition, end.get());
             }
             hosted.propose(command(from, ends)).await?;
         }
     }
-    hosted.propose(command(epoch, BTreeMap::new())).await?;
+    hosted.propose(command(history, BTreeMap::new())).await?;
     Ok(())
 }

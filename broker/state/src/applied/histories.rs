@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `History` | `H` 1, its first leader epoch u32 | when it began, and where in the log |
 //! | `HistoryEnds` | `H` 2, topic u32, that epoch u32 | where each queue ended then; no record if all were empty |
-//! | `FollowedEpoch` | `H` 3, broker group u32 | its leader epoch to which the offsets of partition groups belong |
+//! | `FollowedEpoch` | `H` 3, broker group u32 | its history to which the offsets of partition groups belong |
 //! | `LastCut` | `H` 4 | the newest cut of all broker groups |
 
 use std::collections::BTreeMap;
@@ -160,6 +160,14 @@ impl BrokerState {
 
     pub fn followed_epoch(&self, group: GroupId) -> u32 {
         self.applied_state().histories.followed.get(&group.get()).copied().unwrap_or(0)
+    }
+
+    /// The present history of this broker group, which has the id `own`, and the followed ones of the others.
+    pub fn histories_of_offsets(&self, own: GroupId) -> BTreeMap<u32, u32> {
+        let Some(history) = self.history() else { return BTreeMap::new() };
+        let mut histories = self.applied_state().histories.followed.clone();
+        histories.insert(own.get(), history);
+        histories
     }
 
     /// The first `max` topics of the catalog from `from` on.

@@ -18,7 +18,7 @@ pub struct BeginHistory {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowHistory {
     pub group: u32,
-    /// The command has no effect unless the offsets belong to this leader epoch of that broker group.
+    /// The command has no effect unless the offsets belong to this history of that broker group.
     pub from: u32,
     /// They belong to this one afterwards. It equals `from` in all commands of a series but the last.
     pub to: u32,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use ledgermq_common::topic_stamp::is_group_local;
-use ledgermq_common::{GroupName, TopicName, features};
+use ledgermq_common::{GroupId, GroupName, TopicName, features};
 use ledgermq_proto::admin::directory_operation::{Kind, Read};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
@@ -130,6 +130,20 @@ impl Metadata {
     /// The broker groups, and the oldest open operations.
     pub async fn directory(&self, context: &CallContext) -> Result<DirectoryPage, Refused> {
         Ok(self.listing(context, Vec::new()).await?.page)
+    }
+
+    /// The history of each broker group to which the offsets that `group` stores belong (ADR 0082). Empty at a
+    /// feature level that does not record histories.
+    pub async fn histories(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+    ) -> Result<BTreeMap<GroupName, u32>, Refused> {
+        let page = self.page_of(&context.by_this_node(), group, Kind::ReadHistories(true)).await?;
+        let Some(page) = page.filter(|page| !page.histories.is_empty()) else { return Ok(BTreeMap::new()) };
+        let cluster = self.router.cluster(context).await?;
+        let history = |id: GroupId| page.histories.get(&id.get()).copied().unwrap_or(0);
+        Ok(cluster.groups.iter().map(|(name, group)| (name.clone(), history(group.id))).collect())
     }
 
     /// The topic as the leaders of its broker groups have it now.

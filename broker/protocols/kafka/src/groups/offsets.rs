@@ -1,8 +1,10 @@
-//! OffsetCommit and OffsetFetch. The leader epoch of a commit limits its offset, and is not stored.
+//! OffsetCommit and OffsetFetch. The leader epoch of a commit limits its offset, and is not stored: a consumer gets
+//! the epoch of the history to which the offset belongs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ledgermq_common::GroupName;
 use ledgermq_edge::kafka::partition_groups::{OFFSET_METADATA_BYTES_MAX, Request, Response, next_request_id};
 use ledgermq_edge::metadata::catalog::PartitionedTopic;
 use ledgermq_edge::policy::users::Intent;
@@ -180,6 +182,7 @@ async fn fetch(
             .collect(),
     });
     let existing = existing.filter(|of| !of.partitions.is_empty()).collect();
+    let histories = if wanted.is_some() { histories_of_offsets(call).await? } else { BTreeMap::new() };
     let request = Request::FetchOffsets(FetchOffsets { is_all: wanted.is_none(), topics: existing });
     let Response::Group(found) = ask(call, group.as_str(), request).await? else {
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
@@ -208,6 +211,12 @@ async fn fetch(
             .map(|(name, of)| OffsetFetchResponseTopics { name, partitions: of.into_values().collect() });
         return Ok(all.collect());
     };
+    let offsets = stored.iter_mut().filter_map(|(name, offsets)| {
+        let topic = topics.0.get(name)?.as_deref().ok()?;
+        Some(offsets.values_mut().map(move |offset| (topic, offset)))
+    });
+    let offsets = offsets.flatten().collect();
+    histories::add_epochs(call, &histories, offsets).await;
     Ok(for_each(wanted, |topic, index| match topics.partition(topic, index) {
         Err(code @ ErrorCode::TOPIC_AUTHORIZATION_FAILED) => none(index, code),
         _ => stored
@@ -216,6 +225,14 @@ async fn fetch(
             .cloned()
             .unwrap_or_else(|| none(index, ErrorCode::NONE)),
     }))
+}
+
+async fn histories_of_offsets(call: &Call) -> Result<BTreeMap<GroupName, u32>, ErrorCode> {
+    let read = async {
+        let home = call.edge().router().home_group(&call.context).await?;
+        call.edge().metadata().histories(&call.context, &home).await
+    };
+    read.await.map_err(|refused| super::error_of_refused(&refused))
 }
 
 fn merged(topics: impl Iterator<Item = (String, Vec<i32>)>) -> Wanted {

@@ -21,7 +21,7 @@ const OPERATIONS_PER_PAGE: usize = 16;
 const ERROR_CHARS_MAX: usize = 1_024;
 
 pub fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
-    matches!(operation.kind, Some(Kind::Read(_) | Kind::DescribeParts(_)))
+    matches!(operation.kind, Some(Kind::Read(_) | Kind::DescribeParts(_) | Kind::ReadHistories(_)))
 }
 
 pub async fn execute(
@@ -47,6 +47,10 @@ pub async fn execute(
         Some(Kind::DescribeParts(of)) => {
             let parts = of.names.iter().filter_map(|name| stamped_part(hosted, name)).collect();
             Ok(wire::DirectoryPage { parts, ..wire::DirectoryPage::default() })
+        }
+        Some(Kind::ReadHistories(_)) => {
+            let histories = hosted.state.histories_of_offsets(hosted.id).into_iter().collect();
+            Ok(wire::DirectoryPage { histories, ..wire::DirectoryPage::default() })
         }
         Some(Kind::Stamp(_)) => Ok(wire::DirectoryPage::default()),
         None => {

@@ -134,6 +134,11 @@ impl Member {
     }
 
     pub(super) fn committed(&mut self, topic: &str, partition: i32) -> i64 {
+        self.position(topic, partition).0
+    }
+
+    /// The committed offset with its leader epoch.
+    pub(super) fn position(&mut self, topic: &str, partition: i32) -> (i64, i32) {
         let topics = Some(vec![OffsetFetchRequestTopic {
             name: topic.to_owned(),
             partition_indexes: vec![partition],
@@ -143,7 +148,7 @@ impl Member {
             .call(7, &OffsetFetchRequest { group_id: GROUP.to_owned(), topics, ..Default::default() });
         let found = &response.topics[0].partitions[0];
         assert_eq!((response.error_code, found.error_code), (ErrorCode::NONE, ErrorCode::NONE));
-        found.committed_offset
+        (found.committed_offset, found.committed_leader_epoch)
     }
 
     fn await_rebalance(&mut self) {

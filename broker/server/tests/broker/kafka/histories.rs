@@ -82,8 +82,8 @@ fn fetch(client: &mut Client, current_leader_epoch: i32) -> Result<i32, ErrorCod
     epoch.ok_or(data.error_code)
 }
 
-fn end_of(client: &mut Client, leader_epoch: i32) -> i64 {
-    let partitions = vec![OffsetForLeaderPartition { leader_epoch, ..Default::default() }];
+fn end_of(client: &mut Client, partition: i32, leader_epoch: i32) -> i64 {
+    let partitions = vec![OffsetForLeaderPartition { partition, leader_epoch, ..Default::default() }];
     let topics = vec![OffsetForLeaderTopic { topic: TOPIC.to_owned(), partitions }];
     client.call(4, &OffsetForLeaderEpochRequest { replica_id: -1, topics }).topics[0].partitions[0].end_offset
 }
@@ -147,7 +147,7 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
     let new_leader = leader_epoch(client);
     let new = fetch(client, new_leader).unwrap();
     let abandoned = new + 5_000;
-    assert_eq!([old, new, new_leader, abandoned].map(|epoch| end_of(client, epoch)), [1, 5, 5, 1]);
+    assert_eq!([old, new, new_leader, abandoned].map(|epoch| end_of(client, 0, epoch)), [1, 5, 5, 1]);
     assert_eq!(fetch(client, abandoned), Err(ErrorCode::UNKNOWN_LEADER_EPOCH));
     member.client = Client::of(node);
     assert_eq!(member.commit(TOPIC, 0, 3), ErrorCode::UNKNOWN_MEMBER_ID);
@@ -215,6 +215,8 @@ fn offsets_in_the_home_group_move_back_with_another_broker_group() {
     let mut member = Member::at(Client::of(node));
     member.take_group();
     assert_eq!([0, 1].map(|partition| member.commit(TOPIC, partition, 3)), [ErrorCode::NONE; 2]);
+    // A consumer starts at the committed offsets, and fetches nothing before the recovery.
+    let held = [0, 1].map(|partition| (partition, member.position(TOPIC, partition).1));
     recover(node, 1, &copy);
 
     member.client = Client::of(node);
@@ -225,6 +227,32 @@ fn offsets_in_the_home_group_move_back_with_another_broker_group() {
         ([0, 1].map(|partition| member.committed(TOPIC, partition)) == ends).then_some(())
     });
     assert_eq!(member.commit(TOPIC, 0, 3), ErrorCode::UNKNOWN_MEMBER_ID);
+    let validated = held.map(|(partition, epoch)| end_of(&mut member.client, partition, epoch).min(3));
+    assert_eq!(validated, ends, "loss");
+
+    // librdkafka commits nothing whose epoch is below that of the committed offset, so an election must not raise it.
+    node.shut_down();
+    node.start();
+    node.wait_ready();
+    member.client = Client::of(node);
+    for partition in [0, 1] {
+        let epoch = member.client.offset(TOPIC, partition, -1).leader_epoch;
+        eventually("the new history", || (member.position(TOPIC, partition).1 == epoch).then_some(()));
+    }
+}
+
+#[test]
+fn a_committed_offset_has_the_epoch_of_the_records_unless_it_is_out_of_range() {
+    let cluster = start(1, 1);
+    let node = &cluster.nodes[0];
+    append(node, 1, &["kept"; 3]);
+    let mut member = Member::at(Client::of(node));
+    member.take_group();
+    let epoch = fetch(&mut member.client, -1).unwrap();
+    for position in [(3, epoch), (4, -1)] {
+        assert_eq!(member.commit(TOPIC, 0, position.0), ErrorCode::NONE);
+        assert_eq!(member.position(TOPIC, 0), position);
+    }
 }
 
 #[test]
