@@ -63,6 +63,12 @@ impl Audit {
     }
 }
 
+impl Arrival {
+    fn queue(&self) -> Option<&str> {
+        Some(self.position.as_ref()?.rsplit_once(':')?.0)
+    }
+}
+
 impl Change {
     fn overlaps(&self, from: Duration, until: Duration) -> bool {
         from <= self.period.end && self.period.start <= until
@@ -97,8 +103,8 @@ impl Accounts {
     fn audit_subscriber(&self, index: usize, audit: &mut Audit) {
         let subscriber = &self.subscribers[index];
         let name = &subscriber.name;
-        // By key: the previous message, and the sequence number at which it was first consumed.
-        let mut previous: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
+        // By key: the previous message, and the arrival at which it was first consumed.
+        let mut previous: BTreeMap<&str, (usize, &Arrival)> = BTreeMap::new();
         for (number, message) in
             self.messages.iter().enumerate().filter(|(_, it)| it.topic == subscriber.topic)
         {
@@ -119,8 +125,9 @@ impl Accounts {
             if message.is_ordered
                 && message.outcome == Outcome::Acknowledged
                 && self.endings(message, name, consumed.at).next().is_none()
-                && let Some((earlier, sequence)) = previous.insert(&message.key, (number, consumed.sequence))
-                && sequence > consumed.sequence
+                && let Some((earlier, arrival)) = previous.insert(&message.key, (number, consumed))
+                && let copy = copy_after(arrival, arrivals).filter(|_| self.is_copied(message, name))
+                && arrival.sequence > copy.unwrap_or(consumed).sequence
                 && self.is_order_promised(&self.messages[earlier], message, subscriber)
             {
                 audit.add(Fault::Reordered, name, number, format!("it overtook message {earlier}"));
@@ -176,10 +183,13 @@ impl Accounts {
                 && !has_ended(Reason::LostTail, pair[1].at)
                 && !has_ended(Reason::TopicDeleted, pair[1].at)
         });
-        // Every queue that has a key gets a copy of its tombstone.
-        let is_copied =
-            message.body.is_empty() && self.changes_with(Effect::MovesKeys, message, name).next().is_some();
-        (is_duplicated && message.is_idempotent && !is_copied).then_some(Fault::Duplicated)
+        (is_duplicated && message.is_idempotent && !self.is_copied(message, name))
+            .then_some(Fault::Duplicated)
+    }
+
+    /// Every queue that has a key gets a copy of its tombstone.
+    fn is_copied(&self, message: &Message, subscriber: &str) -> bool {
+        message.body.is_empty() && self.changes_with(Effect::MovesKeys, message, subscriber).next().is_some()
     }
 
     fn is_order_promised(&self, earlier: &Message, later: &Message, subscriber: &Subscriber) -> bool {
@@ -239,6 +249,15 @@ impl Accounts {
                 && change.writers.contains(&message.writer)
                 && change.subscribers.contains(subscriber)
         })
+    }
+}
+
+/// The copy of a tombstone that must follow `value`: the one in its queue, or the last if the queues are unknown.
+fn copy_after<'a>(value: &Arrival, copies: &'a [Arrival]) -> Option<&'a Arrival> {
+    let mut consumed = copies.iter().filter(|copy| copy.is_consumed);
+    match value.queue() {
+        Some(queue) => consumed.find(|copy| copy.queue() == Some(queue)),
+        None => consumed.next_back(),
     }
 }
 

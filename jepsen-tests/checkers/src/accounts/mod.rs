@@ -87,7 +87,8 @@ pub struct Subscriber {
 pub struct Delivery {
     pub body: Vec<u8>,
     pub key: String,
-    /// Equal for the redeliveries of one stored message, and different for two stored copies.
+    /// Equal for the redeliveries of one stored message, and different for two stored copies. It is
+    /// `QUEUE:OFFSET` if the protocol tells those.
     pub position: Option<String>,
 }
 

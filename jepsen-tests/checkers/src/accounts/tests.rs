@@ -110,6 +110,20 @@ fn changes_matter_only_between_the_events_that_they_explain() {
 }
 
 #[test]
+fn a_copied_tombstone_follows_a_value_in_the_queue_of_that_value() {
+    let of = |deliveries| {
+        let mut accounts = two_messages(|it| it.body.retain(|byte| *byte == b'a'));
+        accounts.change(Change::new(Effect::MovesKeys, None, at(4)..at(5)));
+        faults(accounts, deliveries)
+    };
+    assert_eq!(of("@old:7 a@new:0 @new:1"), []);
+    assert_eq!(of("@new:0 a@new:1 @old:7"), [Fault::Reordered]);
+    assert_eq!(of("@old:7 a@new:0"), [Fault::Reordered]);
+    assert_eq!(of("@1 a@2 @3"), []);
+    assert_eq!(of("@1 @2 a@3"), [Fault::Reordered]);
+}
+
+#[test]
 fn a_key_has_its_last_acknowledged_value() {
     for (body, expected) in [("b", &[][..]), ("a", &[Fault::WrongValue]), ("", &[Fault::WrongValue])] {
         let mut accounts = two_messages(|_| {});
