@@ -91,9 +91,12 @@ fn as_text(group: &str, removal: &GroupRemoval) -> String {
     if stage == "removed" {
         return format!("{group} is removed; its files are still on its nodes");
     }
-    let mut lines = vec![format!(
-        "{group} is {stage}. It retains {retained_messages} messages, which cannot be read after the removal."
-    )];
+    // The messages are not counted in every stage.
+    let retained = match retained_messages {
+        0 => String::new(),
+        count => format!(" It retains {count} messages, which cannot be read after the removal."),
+    };
+    let mut lines = vec![format!("{group} is {stage}.{retained}")];
     for RemovalObstacle { topic, reason, remedy, is_blocking } in obstacles {
         let topic =
             if topic.is_empty() { String::new() } else { format!("topic {}: ", topic.escape_debug()) };

@@ -46,10 +46,18 @@ impl Limit {
                 if let Some(id) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok())
                     && backup.groups.iter().all(|group| group.id() != id)
                     && let Ok(removed) = GroupBackup::open(from, id)
-                    && removed.latest().taken_ms >= until.get()
-                    && limit.may_include(&removed, |_| true)?
                 {
-                    backup.groups.push(removed);
+                    let copied_until = UnixMillis(removed.latest().taken_ms);
+                    if copied_until >= until && limit.may_include(&removed, |_| true)? {
+                        backup.groups.push(removed);
+                    } else if copied_until < until && target.ignores_cuts {
+                        tracing::warn!(
+                            group = removed.name(),
+                            copied_until = %date_of(copied_until),
+                            "left out a removed broker group whose copy ends before --until; to restore its \
+                             messages, choose a time within its copy"
+                        );
+                    }
                 }
             }
         }
