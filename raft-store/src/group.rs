@@ -73,6 +73,8 @@ const PROPOSALS_MAX: usize = 65_536;
 const PROPOSALS_BYTES_MAX: usize = 256 << 20;
 /// A snapshot that openraft was asked for while it was busy is asked for again after this.
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
+/// A follower that responds again may change no metric.
+const HEIR_POLL: Duration = Duration::from_millis(20);
 
 /// Who leads, as far as this replica knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -294,12 +296,21 @@ impl Group {
 
     /// Gives leadership to the most caught-up follower. At once `Ok` on a follower.
     pub async fn hand_over(&self, within: Duration) -> Result<(), HandOverError> {
+        self.hand_over_avoiding(&[], within).await
+    }
+
+    /// Like [`Self::hand_over`]; one of `avoided` leads only if no other follower can.
+    pub async fn hand_over_avoiding(
+        &self,
+        avoided: &[NodeId],
+        within: Duration,
+    ) -> Result<(), HandOverError> {
         let deadline = Instant::now() + within;
         let leads = self.leadership().borrow().leader == Some(self.inner.node);
         if !leads {
             return Ok(());
         }
-        match self.heard_from(None, deadline).await {
+        match self.heard_from(None, avoided, deadline).await {
             Ok(heir) => self.give_to(heir.node, deadline).await.map(|_| ()),
             // It was deposed while it waited for an heir.
             Err(HandOverError::NotLeader { .. }) => Ok(()),
@@ -310,7 +321,7 @@ impl Group {
     /// Gives leadership to this follower. An error if another one got it: it leads all the same.
     pub async fn hand_over_to(&self, heir: NodeId, within: Duration) -> Result<(), HandOverError> {
         let deadline = Instant::now() + within;
-        let lag_entries = self.heard_from(Some(heir), deadline).await?.lag_entries;
+        let lag_entries = self.heard_from(Some(heir), &[], deadline).await?.lag_entries;
         if lag_entries > errors::LAG_ENTRIES_MAX {
             return Err(HandOverError::TooFarBehind { node: heir, lag_entries });
         }
@@ -320,11 +331,12 @@ impl Group {
         }
     }
 
-    /// The follower that is `wanted`, or the one that lacks the least. A leader that was elected a
-    /// moment ago has heard from nobody yet: then it is waited for until the deadline.
+    /// The follower that is `wanted`, or the one that lacks the least. A silent follower is waited for until
+    /// the deadline, because a transfer to it would end in an election, and a new leader has heard from nobody yet.
     async fn heard_from(
         &self,
         wanted: Option<NodeId>,
+        avoided: &[NodeId],
         deadline: Instant,
     ) -> Result<PeerProgress, HandOverError> {
         let own = self.inner.node;
@@ -344,7 +356,11 @@ impl Group {
                 );
             }
             let heirs = status.peers.iter().filter(|peer| is_heir(peer.node)).cloned();
-            if let Some(heir) = status::least_behind(heirs) {
+            let heirs = heirs.filter(|peer| self.inner.port.contact.is_responsive(peer.node.get()));
+            let preferred = heirs
+                .clone()
+                .filter(|peer| !avoided.contains(&peer.node) && peer.lag_entries <= errors::LAG_ENTRIES_MAX);
+            if let Some(heir) = status::least_behind(preferred).or_else(|| status::least_behind(heirs)) {
                 return Ok(heir);
             }
             tokio::select! {
@@ -352,6 +368,7 @@ impl Group {
                 changed = progress.changed() => changed.map_err(|_| HandOverError::Stopped)?,
                 changed = leadership.changed() => changed.map_err(|_| HandOverError::Stopped)?,
                 () = tokio::time::sleep_until(deadline) => return Err(HandOverError::NobodyHeard { wanted }),
+                () = tokio::time::sleep(HEIR_POLL) => {}
             }
         }
     }

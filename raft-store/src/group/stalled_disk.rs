@@ -121,11 +121,13 @@ impl StalledDisk {
 
     /// On a full disk one can lead, and serve those who consume; on this one it cannot.
     fn heir(&self) -> Option<NodeId> {
-        let has_room = |node| self.rooms.of(node).is_none_or(|room| room >= self.room_min_bytes);
+        let has_room = |node| {
+            !self.rooms.is_silent(node) && self.rooms.of(node).is_none_or(|room| room >= self.room_min_bytes)
+        };
         let heir = |may_lead: &dyn Fn(NodeId) -> bool| {
             status::most_caught_up(&self.raft, &self.store, self.node, may_lead)
         };
-        heir(&has_room).or_else(|| heir(&|_| true))
+        heir(&has_room).or_else(|| heir(&|node| !self.rooms.is_silent(node))).or_else(|| heir(&|_| true))
     }
 }
 

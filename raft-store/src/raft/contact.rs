@@ -342,6 +342,13 @@ impl Contact {
         }
     }
 
+    /// Whether `peer` has responded to this leader within [`Self::majority_timeout`].
+    pub(crate) fn is_responsive(&self, peer: u64) -> bool {
+        self.state.lock().leading.as_ref().is_some_and(|leading| {
+            leading.responded_at.get(&peer).is_some_and(|at| at.elapsed() < self.majority_timeout_of(leading))
+        })
+    }
+
     /// openraft sends no more heartbeats in this term, and never cancels a transfer.
     pub(super) fn transfer_began(&self) {
         if let Some(leading) = &mut self.state.lock().leading {

@@ -165,6 +165,30 @@ fn a_transfer_to_an_unreachable_follower_ends_in_an_election() {
 }
 
 #[test]
+fn a_silent_follower_is_not_given_the_leadership() {
+    simulate(FAST, async |world| {
+        let (leader, term) = world.write().await;
+        let mut followers = [(leader + 1) % 3, (leader + 2) % 3];
+        followers.sort_by_key(|follower| world.groups[*follower].node());
+        let [silent, other] = followers;
+        sleep(Duration::from_secs(1)).await;
+        world.isolate(silent);
+        sleep(Duration::from_secs(3)).await;
+        let wanted = world.groups[silent].node();
+        let outcome = world.groups[leader].hand_over_to(wanted, Duration::from_secs(2)).await;
+        assert_eq!(outcome, Err(HandOverError::NobodyHeard { wanted: Some(wanted) }));
+        assert_eq!(world.groups[leader].status().term, term);
+
+        let avoided = [world.groups[other].node()];
+        assert_eq!(
+            world.groups[leader].hand_over_avoiding(&avoided, Duration::from_millis(100)).await,
+            Ok(())
+        );
+        assert_eq!(world.write().await.0, other);
+    });
+}
+
+#[test]
 fn no_replica_reports_a_live_leader_while_that_leader_has_no_majority() {
     simulate(Setting { nodes: 5, ..FAST }, async |world| {
         let live = || world.groups.iter().filter(|group| group.status().leader.is_some()).count();

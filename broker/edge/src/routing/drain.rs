@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ledgermq_common::NodeId;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Router;
 use crate::routing::liveness::{Probed, with_port};
@@ -93,6 +93,16 @@ impl Drop for Attached {
 }
 
 impl Router {
+    /// The members of all broker groups that say `within` this time that they are draining.
+    pub async fn draining_nodes(&self, within: Duration) -> Vec<NodeId> {
+        let Some(cluster) = self.topology().cluster() else { return Vec::new() };
+        let members = cluster.groups.values().flat_map(|group| &group.members);
+        let members = BTreeMap::from_iter(members.map(|member| (member.node, member)));
+        let probes = members.values().map(|member| timeout(within, self.caller().answers(member)));
+        let probed = members.keys().zip(join_all(Vec::from_iter(probes)).await);
+        probed.filter(|(_, probed)| *probed == Ok(Probed::Draining)).map(|(node, _)| *node).collect()
+    }
+
     /// Probes the other members of the broker groups of `node`, which is this node.
     pub async fn successor(&self, node: NodeId) -> Successor {
         let Some(cluster) = self.topology().cluster() else { return Successor::None };

@@ -6,7 +6,8 @@
 //! | Found | Answer |
 //! |---|---|
 //! | the node leads already | done, `moved` is false |
-//! | the node is not heard of or lacks too much; another one won | FAILED_PRECONDITION |
+//! | the node stays silent | DEADLINE_EXCEEDED; the leader stays |
+//! | the node lacks too much; another one won | FAILED_PRECONDITION |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ impl AtLeader for TransferLeadershipRequest {
             respect_transfer(node, group, self.node);
             return Ok(TransferLeadershipResponse { from, moved: false });
         }
+        // The error must arrive before the router's own, which blames the broker group.
+        let within = within.mul_f64(0.9);
         group.group().hand_over_to(NodeId(self.node), within).await.map_err(|error| {
             let text = error.to_string();
             match error {

@@ -94,7 +94,8 @@ pub const FAULT_EXIT_STATUS: i32 = 70;
 /// The client ports wait this long for the groups, so that a normal start never shows a closed group.
 const OPENING_GRACE: Duration = Duration::from_secs(2);
 /// Time limits of the steps of a shutdown; 12 seconds in total.
-const HAND_OVER_TIME: Duration = Duration::from_secs(3);
+const HAND_OVER_TIME: Duration = Duration::from_millis(2_750);
+const PROBE_TIME: Duration = Duration::from_millis(250);
 const DRAIN_TIME: Duration = Duration::from_secs(4);
 const CLOSE_TIME: Duration = Duration::from_secs(2);
 /// Without its last checkpoint a group applies more of its log again at the next start.
@@ -412,10 +413,12 @@ impl Broker {
     /// Hands leadership over, finishes or hands back what is in progress, and closes. Takes at
     /// most ten seconds.
     pub async fn shutdown(mut self) {
+        let leads = self.node.hosted_groups().any(|hosted| hosted.leads());
+        let draining = &if leads { self.edge.router().draining_nodes(PROBE_TIME).await } else { Vec::new() };
         self.signals.leaving.send_replace(true);
         self.edge.router().end_polls();
         let hand_overs = self.node.hosted_groups().map(|hosted| async move {
-            if let Err(error) = hosted.group().hand_over(HAND_OVER_TIME).await {
+            if let Err(error) = hosted.group().hand_over_avoiding(draining, HAND_OVER_TIME).await {
                 tracing::warn!(group = %hosted.name(), %error, "failed to transfer leadership before the shutdown");
             }
         });

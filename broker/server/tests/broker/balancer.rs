@@ -50,3 +50,23 @@ fn leaders_are_balanced_around_a_disabled_node_a_transfer_and_a_drain() {
     cluster.nodes[2].at_edge(async |edge| edge.router().drain().begin());
     wait_for_metric(&cluster.nodes[2], "ledgermq_balancer_eligible", " 0");
 }
+
+#[test]
+fn a_stopping_leader_passes_over_a_drained_node() {
+    let mut cluster = Cluster::start_with(3, |_| {});
+    let leader = cluster.leader();
+    // Among equals, the lowest id would get the group.
+    let followers = Vec::from_iter((0..3).filter(|node| *node != leader));
+    let (drained, other) = (followers[0], followers[1]);
+    let group = cluster.nodes[leader].config.groups[0].name.clone();
+    eventually("both followers to catch up", || {
+        let status = cluster.nodes[leader].hosted().group().status();
+        let caught_up = status.peers.iter().filter(|peer| peer.matched == status.last);
+        (status.voters.len() == 3 && caught_up.count() == 2).then_some(())
+    });
+    cluster.nodes[drained].at_edge(async |edge| edge.router().drain().begin());
+    cluster.nodes[leader].shut_down();
+    let heir =
+        eventually("a leader", || [drained, other].into_iter().find(|it| cluster.nodes[*it].leads(&group)));
+    assert_eq!(heir, other);
+}
