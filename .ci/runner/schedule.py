@@ -7,6 +7,7 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -40,6 +41,7 @@ class Run:
         self.seconds = 0.0
         self._remaining = Counter(test.program for test in tests)
         self._lock = threading.Lock()
+        self._turn = threading.Lock()
 
     def execute(self) -> None:
         started = time.monotonic()
@@ -51,12 +53,16 @@ class Run:
             phase = [result for result in self.results if tiers.matches(result.test, tiers.CPU_BOUND) == is_cpu_bound]
             phase.sort(key=lambda result: not tiers.matches(result.test, tiers.LONG))
             with ThreadPoolExecutor(at_once) as pool:
-                list(pool.map(self._run, phase))
+                list(pool.map(self._run_in_turn, phase))
         limit.cancel()
         self.seconds = time.monotonic() - started
 
     def log_of(self, test: Test) -> Path:
         return self.logs / f"{test.program.replace('/', '.')}.log"
+
+    def _run_in_turn(self, result: Result) -> None:
+        with self._turn if tiers.matches(result.test, tiers.ONE_AT_A_TIME) else nullcontext():
+            self._run(result)
 
     def _run(self, result: Result) -> None:
         if self.stop.is_set():

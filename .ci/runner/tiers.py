@@ -110,6 +110,12 @@ CPU_BOUND = [
     "raft-store/group::history::simulated",
     "raft-store/log",
 ]
+# Each runs many outside clients at once. Two of them together overload a small machine, so they take turns.
+ONE_AT_A_TIME = [
+    "jepsen-tests/leader_faults::kafka_clients",
+    "jepsen-tests/official_sdks",
+    "jepsen-tests/rocketmq_4::tools_and_clients_*",
+]
 CONTAINERS = ["jepsen-tests/compose"]
 # Started first in their phase, so that none of them runs alone at its end.
 LONG = ["doc", "jepsen-tests/chaos_suite", "jepsen-tests/fuzz/coverage", "jepsen-tests/sim/seeds"]
@@ -123,7 +129,7 @@ THREE_GROUPS = [
     "jepsen-tests/rocketmq_4::tools_and_clients_*",
 ]
 EXCLUDED = [name for names in NOT_IN_GATE.values() for name in names]
-ALL_NAMES = EXCLUDED + NOT_QUICK + CPU_BOUND + CONTAINERS + LONG + THREE_GROUPS
+ALL_NAMES = EXCLUDED + NOT_QUICK + CPU_BOUND + ONE_AT_A_TIME + CONTAINERS + LONG + THREE_GROUPS
 
 
 def matches(test: Test, names: list[str]) -> bool:
