@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ledgermq_common::devices::{Offsets, Stream};
+use ledgermq_common::devices::{Offsets, Source, Stream};
 use ledgermq_edge::mqtt::{Connected, DeviceError};
 use tokio::time::timeout;
 
@@ -46,6 +46,10 @@ pub async fn backlog_of(front: &Front, connected: &mut Connected) -> Result<Back
             let skipped = range.start.saturating_sub(position);
             state.progress.cursors.insert(stream.id, position + skipped);
             state.progress.skipped += skipped;
+            state.progress.in_flight.retain(|delivery| match delivery.source {
+                Source::Stream { stream: id, offset } => id != stream.id || offset >= range.start,
+                Source::Retained { .. } => true,
+            });
             count_gap(front, &link.context().client_id, stream, skipped);
             backlog.has_gap = true;
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_common::devices::{Progress, Source, SubscriptionOptions};
+use ledgermq_common::devices::{Progress, Source, Stream, SubscriptionOptions};
 use ledgermq_edge::mqtt::{Read, StreamMessage};
 use ledgermq_edge::request::Refused;
 use ledgermq_mqtt::{Ack, Packet, Property, Publish, Qos, Reason, Version};
@@ -58,6 +58,15 @@ impl Selection {
         selection.add(options, stored);
         selection
     }
+}
+
+/// The message of an earlier delivery.
+#[derive(Default)]
+struct ReadAgain {
+    /// `None` if the message no longer exists.
+    stored: Option<StreamMessage>,
+    /// If retention has removed it: its stream, and the first offset that is left.
+    overtaken: Option<(Stream, u64)>,
 }
 
 impl Connection {
@@ -238,19 +247,24 @@ impl Connection {
             self.deliveries.is_waiting = true;
             self.spawn(
                 until_read(move || read_again(Arc::clone(&front), source.clone(), as_of)),
-                move |connection, stored| {
+                move |connection, read| {
                     connection.deliveries.is_waiting = false;
-                    connection.send_again(packet_id, stored);
+                    connection.send_again(packet_id, read);
                 },
             );
         }
     }
 
-    fn send_again(&mut self, packet_id: u16, stored: Option<StreamMessage>) {
+    fn send_again(&mut self, packet_id: u16, ReadAgain { stored, overtaken }: ReadAgain) {
         // The client may have acknowledged it meanwhile.
         let Some(flight) = self.window.get(packet_id).filter(|flight| !flight.is_sent) else { return };
         let Origin::Session(source) = &flight.origin else { return };
         let (qos, source) = (flight.qos, source.clone());
+        if let Some((stream, first)) = overtaken
+            && self.subscriptions.iter().any(|of| of.relies_on(&stream, first))
+        {
+            return self.close_at_gap(&stream, 1);
+        }
         let is_allowed =
             match stored.as_ref().map_or(Ok(false), |of| self.link.may_receive(&of.message.subject, &source))
             {
@@ -326,21 +340,21 @@ pub(super) async fn until_read<T, F: Future<Output = Result<T, Refused>>>(read: 
     }
 }
 
-/// Returns `None` if the message no longer exists. A retained value from after `as_of` is another message, which
-/// arrives through its stream.
-async fn read_again(front: Arc<Front>, source: Source, as_of: u64) -> Result<Option<StreamMessage>, Refused> {
+/// A retained value from after `as_of` is another message, which arrives through its stream.
+async fn read_again(front: Arc<Front>, source: Source, as_of: u64) -> Result<ReadAgain, Refused> {
     match source {
         Source::Stream { stream, offset } => {
             let Some(stream) = front.devices.bindings().borrow().stream(stream).cloned() else {
-                return Ok(None);
+                return Ok(ReadAgain::default());
             };
             let read = Read { from: offset, filters: Vec::new(), messages_max: 1, wait: Duration::ZERO };
             let page = front.devices.read(&stream, read).await?;
-            Ok(page.messages.into_iter().find(|stored| stored.offset == offset))
+            let stored = page.messages.into_iter().find(|stored| stored.offset == offset);
+            Ok(ReadAgain { stored, overtaken: (offset < page.first).then_some((stream, page.first)) })
         }
         Source::Retained { subject } => {
             let page = front.devices.retained(&subject, "", as_of).await?;
-            Ok(page.messages.into_iter().next())
+            Ok(ReadAgain { stored: page.messages.into_iter().next(), overtaken: None })
         }
     }
 }

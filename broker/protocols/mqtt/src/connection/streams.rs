@@ -258,8 +258,8 @@ impl Connection {
         });
     }
 
-    /// The cursor stays, so that the next CONNACK of a persistent session [reports the gap](crate::resume).
-    fn close_at_gap(&mut self, stream: &Stream, offsets: u64) {
+    /// The progress stays, so that the next CONNACK of a persistent session [reports the gap](crate::resume).
+    pub(super) fn close_at_gap(&mut self, stream: &Stream, offsets: u64) {
         if !self.is_persistent() {
             count_gap(&self.front, &self.terms.client_id, stream, offsets);
         }

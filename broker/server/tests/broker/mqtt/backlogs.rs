@@ -110,6 +110,39 @@ fn retention_waits_for_a_session_and_a_gap_is_reported_once() {
 }
 
 #[test]
+fn a_delivery_that_expires_between_the_connack_and_its_repetition_is_a_gap() {
+    let cluster = start_with(1, |config| {
+        open_ports(config);
+        config.topics.retention_check_ms = 100;
+    });
+    let (node, hosted) = (&cluster.nodes[0], cluster.nodes[0].hosted());
+    let mut service = Mqtt::connect(node, &transient("service"));
+    let mut device = Mqtt::connect(node, &persistent("device"));
+    device.subscribe("commands", Qos::AtLeastOnce);
+    service.publish("commands", ["repeated", "expired"]);
+    assert_eq!([device.delivery().payload, device.delivery().payload], ["repeated", "expired"]);
+    device.leave();
+
+    let mut device = Mqtt::connect(node, &narrow("device"));
+    let first = device.delivery();
+    let (state, path) = (hosted.state(), "/v1/topics/mqtt/retention");
+    let topic = state.topic("mqtt").expect("the default topic").id;
+    admin(node, "PUT", path, &json!({ "retention_ms": 1_000 }));
+    eventually("the expiry", || state.queue_ranges(topic)?[0].is_empty().then_some(()));
+    admin(node, "PUT", path, &json!({ "retention_ms": 3_600_000 }));
+    service.publish("commands", ["kept"]);
+    device.send(Packet::PubAck(Ack::new(first.packet_id)));
+    assert_eq!(device.closed_with(), Reason::IMPLEMENTATION_SPECIFIC_ERROR);
+
+    let (mut device, ack) = Mqtt::accepted(node, &persistent("device"));
+    assert!(!ack.session_present, "a silent loss");
+    assert_eq!(device.receive(), "kept");
+    device.leave();
+    assert!(Mqtt::accepted(node, &persistent("device")).1.session_present);
+    assert_eq!(metric(node, "ledgermq_mqtt_session_gaps_total", ""), 1);
+}
+
+#[test]
 fn new_options_apply_only_to_later_messages_also_after_a_reconnect() {
     let cluster = start(1);
     let node = &cluster.nodes[0];
