@@ -22,6 +22,8 @@ use crate::output;
 
 const IDLE_FOR: Duration = Duration::from_secs(5);
 const END_TO_END_MESSAGES: u32 = 1_000;
+const IDLE: &str = "idle";
+const END_TO_END: &str = "end to end, one in flight";
 
 #[derive(Debug, Clone, Args)]
 pub struct LocalArgs {
@@ -34,7 +36,7 @@ pub struct LocalArgs {
     #[arg(long, default_value = "1s", value_parser = seconds, value_name = "TIME")]
     warm_up: u64,
     /// Run only the benchmarks whose name contains this text.
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_parser = part_of_a_name, value_name = "TEXT")]
     only: Option<String>,
     /// Print JSON instead of text.
     #[arg(long)]
@@ -80,6 +82,14 @@ const fn load(
     target: &'static str,
 ) -> Load {
     Load { name, size_bytes, producers, in_flight, batch, consume_batch, target, protocol: Protocol::Grpc }
+}
+
+fn part_of_a_name(text: &str) -> Result<String, String> {
+    let names = Vec::from_iter([IDLE].into_iter().chain(LOADS.map(|load| load.name)).chain([END_TO_END]));
+    if names.iter().any(|name| name.contains(text)) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("it matches no benchmark; they are:\n  {}", names.join("\n  ")))
 }
 
 struct Bench {
@@ -145,7 +155,7 @@ async fn measure(own: OwnCluster, arguments: LocalArgs) -> anyhow::Result<Bench>
         "TARGET",
     ]);
     let mut bench = Bench { arguments, own, rows: Vec::new(), table };
-    if bench.wants("idle") {
+    if bench.wants(IDLE) {
         bench.idle().await?;
     }
     for (number, load) in LOADS.iter().enumerate() {
@@ -153,7 +163,7 @@ async fn measure(own: OwnCluster, arguments: LocalArgs) -> anyhow::Result<Bench>
             bench.row(number, load).await.with_context(|| format!("row \"{}\"", load.name))?;
         }
     }
-    if bench.wants("end to end, one in flight") {
+    if bench.wants(END_TO_END) {
         bench.end_to_end().await?;
     }
     Ok(bench)
@@ -249,7 +259,7 @@ impl Bench {
         row.extend([mebibytes(&cost), target.to_owned()]);
         self.table.add_row(row);
         self.rows.push(json!({
-            "name": "idle",
+            "name": IDLE,
             "target": target,
             "cpu_percent_of_a_core": percent,
             "resident_bytes_max": cost.resident_bytes_max,
@@ -278,7 +288,7 @@ impl Bench {
         row.extend(std::iter::repeat_n(String::new(), 4));
         row.push(target.to_owned());
         self.table.add_row(row);
-        self.rows.push(json!({ "name": "end to end, one in flight", "target": target, "result": report }));
+        self.rows.push(json!({ "name": END_TO_END, "target": target, "result": report }));
         Ok(())
     }
 }
@@ -290,6 +300,15 @@ fn mebibytes(cost: &Cost) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filter_that_matches_no_benchmark_is_rejected_with_their_names() {
+        for text in ["idle", "8 × 64", "end to end"] {
+            assert_eq!(part_of_a_name(text).as_deref(), Ok(text));
+        }
+        let error = part_of_a_name("8 x 64").unwrap_err();
+        assert!(error.contains("\n  1 KiB, 8 × 64\n"), "{error}");
+    }
 
     #[test]
     fn the_cpu_of_several_groups_is_shown_beside_that_of_one() {
