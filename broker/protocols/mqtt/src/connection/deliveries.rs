@@ -172,9 +172,11 @@ impl Connection {
         publish.properties.push(Property::TopicAlias(at as u16 + 1));
     }
 
-    /// `needs_commit` applies only to a persistent session.
+    /// `needs_commit` applies only to a persistent session. While a gap is untold, a commit would erase it, and is not
+    /// needed: the next CONNACK would make the client forget its packet ids again.
     pub(super) fn transmit(&mut self, packet: Packet, needs_commit: bool) {
-        if let Some(packet) = self.window.pass(packet, needs_commit && self.is_persistent()) {
+        let needs_commit = needs_commit && self.is_persistent() && !self.is_gap_untold;
+        if let Some(packet) = self.window.pass(packet, needs_commit) {
             self.transport.send(&packet);
         }
     }

@@ -65,8 +65,8 @@ pub async fn read(hosted: &Arc<HostedGroup>, request: &Read) -> Result<Reply, En
 
 fn page_of(hosted: &HostedGroup, request: &Read) -> Result<Page, Refused> {
     let id = TopicId(request.topic_id);
-    let range = hosted.state.queue_ranges(id).and_then(|ranges| ranges.get(request.queue as usize).cloned());
-    let Some((topic, range)) = hosted.state.topic_by_id(id).zip(range) else {
+    let range_now = || hosted.state.queue_ranges(id)?.get(request.queue as usize).cloned();
+    let Some((topic, range)) = hosted.state.topic_by_id(id).zip(range_now()) else {
         return Err(Refused::new(Code::TopicNotFound, "the topic of the stream was deleted"));
     };
     check_receive(&topic.name, &topic.config, topic.revoked_perm)?;
@@ -75,6 +75,11 @@ fn page_of(hosted: &HostedGroup, request: &Read) -> Result<Page, Refused> {
     let mut reader = Reader { hosted, topic: &topic, request, now: hosted.now(), page, bytes: 0 };
     let read = if request.filters.is_empty() { reader.read_all() } else { reader.read_matching() };
     let mut page = reader.page;
+    // The read passes over what retention removes meanwhile, and only `first` tells the session.
+    if let Some(left) = range_now().filter(|left| left.start > from) {
+        page.entries.retain(|entry| entry.offset >= left.start);
+        (page.first, page.next, page.end) = (left.start, page.next.max(left.start), left.end);
+    }
     if page.next == from {
         read?;
         // An open transaction may hold back the rest.

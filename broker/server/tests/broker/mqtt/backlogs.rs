@@ -15,6 +15,20 @@ fn two_groups(config: &mut BrokerConfig) {
     config.groups.push(GroupEntry { id: 2, name: "h".to_owned(), ..config.groups[0].clone() });
 }
 
+fn frequent_retention(config: &mut BrokerConfig) {
+    open_ports(config);
+    config.topics.retention_check_ms = 100;
+}
+
+/// Lets retention remove the present messages of the default topic.
+fn expire_all(node: &Node) {
+    let (hosted, path) = (node.hosted(), "/v1/topics/mqtt/retention");
+    let topic = hosted.state().topic("mqtt").expect("the default topic").id;
+    admin(node, "PUT", path, &json!({ "retention_ms": 1_000 }));
+    eventually("the expiry", || hosted.state().queue_ranges(topic)?[0].is_empty().then_some(()));
+    admin(node, "PUT", path, &json!({ "retention_ms": 3_600_000 }));
+}
+
 fn subscribe_and_leave(node: &Node, client_id: &str, filter: &str) {
     let mut device = Mqtt::connect(node, &persistent(client_id));
     device.subscribe(filter, Qos::AtLeastOnce);
@@ -82,7 +96,7 @@ fn retention_waits_for_a_session_and_a_gap_is_reported_once() {
         assert_eq!(device.next(), Some(Packet::PubRec(Ack::new(7))));
     };
     exactly_once(&mut device, "unreleased");
-    let (state, path) = (hosted.state(), "/v1/topics/mqtt/retention");
+    let state = hosted.state();
     let topic = state.topic("mqtt").expect("the default topic").id;
     eventually("the session's expiry", || {
         (state.topic_retention(topic, 60_000).retention_ms == 3_960_000).then_some(())
@@ -91,9 +105,7 @@ fn retention_waits_for_a_session_and_a_gap_is_reported_once() {
     // More than the ring holds.
     (0..42).for_each(|_| service.publish("commands", [vec![0; 900_000]]));
     let first = device.delivery();
-    admin(node, "PUT", path, &json!({ "retention_ms": 1_000 }));
-    eventually("the expiry", || state.queue_ranges(topic)?[0].is_empty().then_some(()));
-    admin(node, "PUT", path, &json!({ "retention_ms": 3_600_000 }));
+    expire_all(node);
     service.publish("commands", ["kept"]);
     device.send(Packet::PubAck(Ack::new(first.packet_id)));
     assert_eq!(device.closed_with(), Reason::IMPLEMENTATION_SPECIFIC_ERROR);
@@ -110,12 +122,28 @@ fn retention_waits_for_a_session_and_a_gap_is_reported_once() {
 }
 
 #[test]
+fn a_gap_is_reported_until_the_client_is_heard_even_if_it_is_sent_a_message_of_qos_2() {
+    let cluster = start_with(1, frequent_retention);
+    let node = &cluster.nodes[0];
+    let mut device = Mqtt::connect(node, &persistent("device"));
+    device.subscribe("commands", Qos::ExactlyOnce);
+    device.leave();
+    let mut service = Mqtt::connect(node, &transient("service"));
+    service.publish("commands", ["expired"]);
+    expire_all(node);
+    service.send(Packet::Publish(message("commands", "kept", Qos::ExactlyOnce, 1)));
+    assert_eq!(service.next(), Some(Packet::PubRec(Ack::new(1))));
+    for _ in 0..2 {
+        let (mut device, ack) = Mqtt::accepted(node, &persistent("device"));
+        assert!(!ack.session_present, "a silent loss");
+        assert_eq!(device.delivery().payload, "kept");
+    }
+}
+
+#[test]
 fn a_delivery_that_expires_between_the_connack_and_its_repetition_is_a_gap() {
-    let cluster = start_with(1, |config| {
-        open_ports(config);
-        config.topics.retention_check_ms = 100;
-    });
-    let (node, hosted) = (&cluster.nodes[0], cluster.nodes[0].hosted());
+    let cluster = start_with(1, frequent_retention);
+    let node = &cluster.nodes[0];
     let mut service = Mqtt::connect(node, &transient("service"));
     let mut device = Mqtt::connect(node, &persistent("device"));
     device.subscribe("commands", Qos::AtLeastOnce);
@@ -125,11 +153,7 @@ fn a_delivery_that_expires_between_the_connack_and_its_repetition_is_a_gap() {
 
     let mut device = Mqtt::connect(node, &narrow("device"));
     let first = device.delivery();
-    let (state, path) = (hosted.state(), "/v1/topics/mqtt/retention");
-    let topic = state.topic("mqtt").expect("the default topic").id;
-    admin(node, "PUT", path, &json!({ "retention_ms": 1_000 }));
-    eventually("the expiry", || state.queue_ranges(topic)?[0].is_empty().then_some(()));
-    admin(node, "PUT", path, &json!({ "retention_ms": 3_600_000 }));
+    expire_all(node);
     service.publish("commands", ["kept"]);
     device.send(Packet::PubAck(Ack::new(first.packet_id)));
     assert_eq!(device.closed_with(), Reason::IMPLEMENTATION_SPECIFIC_ERROR);
