@@ -75,7 +75,7 @@ fn page_of(hosted: &HostedGroup, request: &Read) -> Result<Page, Refused> {
     let mut reader = Reader { hosted, topic: &topic, request, now: hosted.now(), page, bytes: 0 };
     let read = if request.filters.is_empty() { reader.read_all() } else { reader.read_matching() };
     let mut page = reader.page;
-    // The read passes over what retention removes meanwhile, and only `first` tells the session.
+    // The read skips what retention removes meanwhile, and only `first` reports that to the session.
     if let Some(left) = range_now().filter(|left| left.start > from) {
         page.entries.retain(|entry| entry.offset >= left.start);
         (page.first, page.next, page.end) = (left.start, page.next.max(left.start), left.end);
