@@ -4,8 +4,8 @@
 //! poll goes to every group that has the topic, and whichever has something answers.
 //!
 //! The groups are asked without waiting, the named one first and the next as soon as one has nothing, so a backlog is
-//! found at once. Their long polls begin a moment apart, so a group that has messages is not raced. Those that lose give
-//! back at once what they were about to deliver.
+//! found at once and the groups after it do not race for the poll. A group that has nothing gets its long poll at once,
+//! so a new message is delivered without delay. Those that lose give back at once what they were about to deliver.
 //!
 //! | A group answers | What is done |
 //! |---|---|
@@ -40,8 +40,8 @@ use crate::consume::receive::OnOutage;
 use crate::request::topology::TopicKnowledge;
 use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, ReceiveRequest};
 
-/// Between the first looks into two groups: enough for an answer of one that has messages, on a busy machine
-/// too. A short poll leaves less: each group needs its time in it.
+/// The longest time between the first looks into two groups: enough for an answer of one that has messages, on a busy
+/// machine too. A short poll leaves less: each group needs its time in it.
 const NEXT_GROUP_AFTER: Duration = Duration::from_millis(250);
 /// A leader ends a poll that found nothing so much before its time at most.
 const AT_THE_END: Duration = Duration::from_millis(100);
@@ -68,13 +68,41 @@ struct PollOf<'a> {
     turn: Notify,
 }
 
+type Answer = Result<GroupResponse, CallFailed>;
+
+/// The place of a group in the order of the first looks.
+struct Turn<'a> {
+    /// The first group waits for no other.
+    given: Option<&'a Notify>,
+    /// A group without a leader does not pass the turn on.
+    at_the_latest: Instant,
+    next: Option<&'a Notify>,
+}
+
+impl Turn<'_> {
+    /// The answer of the group, or `None` if `look` did not ask it.
+    async fn take<L: Future<Output = Option<Answer>>, P: Future<Output = Answer>>(
+        self,
+        look: impl FnOnce() -> L,
+        long_poll: impl FnOnce() -> P,
+    ) -> Option<Answer> {
+        if let Some(given) = self.given {
+            let _ = timeout_at(self.at_the_latest, given.notified()).await;
+        }
+        let answer = look().await;
+        let found = match &answer {
+            Some(Ok(GroupResponse::Receive(received))) => Some(received.messages.len()),
+            _ => None,
+        };
+        if let Some(next) = self.next.filter(|_| found.unwrap_or(0) == 0) {
+            next.notify_one();
+        }
+        if found == Some(0) { Some(long_poll().await) } else { answer }
+    }
+}
+
 impl Polls<'_> {
-    async fn call(
-        &self,
-        poll: &PollOf<'_>,
-        request: &GroupRequest,
-        until: Instant,
-    ) -> Result<GroupResponse, CallFailed> {
+    async fn call(&self, poll: &PollOf<'_>, request: &GroupRequest, until: Instant) -> Answer {
         poll.waits.store(true, Ordering::Relaxed);
         let caller = self.consumer.router.caller();
         let answer =
@@ -141,7 +169,7 @@ impl Consumer {
         request: &GroupRequest,
         until: Instant,
         on_outage: OnOutage,
-    ) -> Result<GroupResponse, CallFailed> {
+    ) -> Answer {
         let no = || AtomicBool::new(false);
         let asked = groups.iter().map(|group| PollOf {
             group,
@@ -163,27 +191,20 @@ impl Consumer {
             let (asked, group) = (&asked, poll.group);
             polls.push(async move {
                 if has_choice && let GroupRequest::Receive(receive) = request {
-                    if index > 0 {
-                        // A group without a leader does not pass the turn on.
-                        let _ = timeout_at(begins, poll.turn.notified()).await;
-                    }
-                    let mut answer = None;
-                    if self.may_have_topic(group, request) {
-                        let look = GroupRequest::Receive(ReceiveRequest {
-                            poll_until: Instant::now(),
-                            ..receive.clone()
-                        });
-                        answer = Some(asked.call(poll, &look, until).await);
-                    }
-                    let has_messages =
-                        matches!(&answer, Some(Ok(GroupResponse::Receive(of))) if !of.messages.is_empty());
-                    if let Some(next) = asked.groups.get(index + 1).filter(|_| !has_messages) {
-                        next.turn.notify_one();
-                    }
-                    match answer {
-                        Some(Ok(GroupResponse::Receive(received))) if received.messages.is_empty() => {}
-                        Some(answer) => return (group, answer),
-                        None => {}
+                    let turn = Turn {
+                        given: (index > 0).then_some(&poll.turn),
+                        at_the_latest: begins,
+                        next: asked.groups.get(index + 1).map(|next| &next.turn),
+                    };
+                    let look = || async move {
+                        if !self.may_have_topic(group, request) {
+                            return None;
+                        }
+                        let look = ReceiveRequest { poll_until: Instant::now(), ..receive.clone() };
+                        Some(asked.call(poll, &GroupRequest::Receive(look), until).await)
+                    };
+                    if let Some(answer) = turn.take(look, || asked.call(poll, request, until)).await {
+                        return (group, answer);
                     }
                 }
                 // A timer for a time that has come still waits for the next millisecond.
@@ -224,5 +245,60 @@ impl Consumer {
     fn may_have_topic(&self, group: &GroupName, request: &GroupRequest) -> bool {
         let GroupRequest::Receive(receive) = request else { return true };
         !matches!(self.router.topology().topic(group, &receive.topic), TopicKnowledge::Absent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use ledgermq_common::clock::UnixMillis;
+
+    use super::*;
+    use crate::request::{Arrival, Received};
+
+    /// When the long poll of each of four empty groups begins. The first look into group `slow` takes ten seconds.
+    async fn long_polls_begin(slow: Option<usize>) -> Vec<Duration> {
+        let nothing = || {
+            Ok(GroupResponse::Receive(Received {
+                messages: Vec::new(),
+                delivery_timestamp: UnixMillis(0),
+                arrival: Arrival::default(),
+                remaining: 0,
+            }))
+        };
+        let start = Instant::now();
+        let turns: &[Notify; 4] = &Default::default();
+        let groups = (0..turns.len()).map(|index| async move {
+            let turn = Turn {
+                given: (index > 0).then_some(&turns[index]),
+                at_the_latest: start + NEXT_GROUP_AFTER * u32::try_from(index).unwrap(),
+                next: turns.get(index + 1),
+            };
+            let look = async {
+                if slow == Some(index) {
+                    sleep_until(start + Duration::from_secs(10)).await;
+                }
+                Some(nothing())
+            };
+            let mut began = None;
+            let long_poll = async {
+                began = Some(start.elapsed());
+                nothing()
+            };
+            turn.take(|| look, || long_poll).await.unwrap().unwrap();
+            began.unwrap()
+        });
+        join_all(groups).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_empty_group_waits_for_new_messages_from_the_start_of_the_poll() {
+        assert_eq!(long_polls_begin(None).await, [Duration::ZERO; 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_that_does_not_answer_delays_the_later_groups_only_until_their_turn() {
+        let turn = NEXT_GROUP_AFTER * 2;
+        assert_eq!(long_polls_begin(Some(1)).await, [Duration::ZERO, Duration::from_secs(10), turn, turn]);
     }
 }
