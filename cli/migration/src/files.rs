@@ -4,11 +4,12 @@
 //!
 //! | Found | What is done |
 //! |---|---|
-//! | an empty file with a `.bak` beside it | the backup is read, as the broker does |
+//! | an empty or missing JSON file with a `.bak` beside it | the backup is read, as the broker does; a running broker renames the file before each write |
 //! | numbers as keys without quotes | read ([`ledgermq_remoting::fastjson`]) |
 //! | JSON with none of the tables | rejected by name |
 //! | other files in `store/config`, other `*.conf` and `*.properties` in `conf` | listed as not read |
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use ledgermq_common::config::text;
@@ -77,9 +78,13 @@ pub fn read_all(path: &Path) -> Result<Vec<File>, FileError> {
         find_yaml(&path.join(folder), ACL_FOLDER_DEPTH_MAX, &mut found)?;
     }
     for folder in FOLDERS.map(|folder| path.join(folder)) {
-        let is_store = folder.join("topics.json").is_file() || folder.ends_with("store/config");
-        for entry in entries(&folder)? {
-            if NAMES.iter().any(|name| entry.ends_with(name)) && entry.is_file() {
+        let is_store = exists(&folder.join("topics.json")) || folder.ends_with("store/config");
+        let mut listed = entries(&folder)?;
+        listed.extend(NAMES.map(|name| folder.join(name)).into_iter().filter(|path| exists(path)));
+        listed.sort();
+        listed.dedup();
+        for entry in listed {
+            if NAMES.iter().any(|name| entry.ends_with(name)) && exists(&entry) {
                 found.push(entry);
             } else if has_extension(&entry, &["conf", "properties"])
                 || (is_store && !has_extension(&entry, &["bak"]))
@@ -128,13 +133,24 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
         .is_some_and(|found| extensions.iter().any(|extension| found.eq_ignore_ascii_case(extension)))
 }
 
-fn read_file(path: &Path, is_named: bool) -> Result<File, FileError> {
-    let mut bytes = read(path)?;
+fn exists(path: &Path) -> bool {
+    path.is_file() || (has_extension(path, &["json"]) && backup_of(path).is_some())
+}
+
+fn backup_of(path: &Path) -> Option<PathBuf> {
     let mut backup = path.as_os_str().to_owned();
     backup.push(".bak");
-    if bytes.is_empty() && Path::new(&backup).is_file() {
-        bytes = read(Path::new(&backup))?;
-    }
+    Some(PathBuf::from(backup)).filter(|backup| backup.is_file())
+}
+
+fn read_file(path: &Path, is_named: bool) -> Result<File, FileError> {
+    let bytes = match (read(path), backup_of(path)) {
+        (Ok(bytes), Some(backup)) if bytes.is_empty() => read(&backup)?,
+        (Err(FileError::Unreadable { source, .. }), Some(backup)) if source.kind() == ErrorKind::NotFound => {
+            read(&backup)?
+        }
+        (bytes, _) => bytes?,
+    };
     let content = parse(path, &bytes, is_named)
         .map_err(|reason| FileError::NotSettings { path: path.to_owned(), reason })?;
     Ok(File { path: path.to_owned(), content })

@@ -43,7 +43,8 @@ listenPort=10911
 fn written(folder: &Path) {
     let config = folder.join("store/config");
     std::fs::create_dir_all(&config).expect("a folder");
-    std::fs::write(config.join("topics.json"), TOPICS).expect("written");
+    // As while the broker writes it.
+    std::fs::write(config.join("topics.json.bak"), TOPICS).expect("written");
     // As after a crash: the broker takes the other one.
     std::fs::write(config.join("subscriptionGroup.json"), "").expect("written");
     std::fs::write(config.join("subscriptionGroup.json.bak"), GROUPS).expect("written");
