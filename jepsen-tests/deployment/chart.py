@@ -44,7 +44,8 @@ VARIANTS = [
     (
         "replicas=5,groups[0].name=a,groups[1].name=b,groups[1].standby=true,service.type=LoadBalancer,"
         "rocketmq4.host=192.0.2.1,antiAffinity=preferred,config.web.hosts={mq.example.com},nodeSelector.disk=ssd,"
-        "config.nameservers={ns:9876},config.topics.auto_create=true,config.failover.drain_ms=60000,kafka.host=mq"
+        "config.nameservers={ns:9876},config.topics.auto_create=true,config.failover.drain_ms=60000,kafka.host=mq,"
+        "service.allowAnonymous=true"
     ),
 ]
 INVALID = {
@@ -53,6 +54,7 @@ INVALID = {
     "access.mode=enforcing": "needs access.existingSecret",
     "config.listen.client=0.0.0.0:1": "config.listen.client is set by the chart",
     "service.type=LoadBalancer": "needs rocketmq4.host",
+    "service.type=LoadBalancer,rocketmq4.enabled=false": "service.allowAnonymous=true",
 }
 
 

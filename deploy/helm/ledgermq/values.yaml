@@ -48,6 +48,8 @@ service:
   # For a LoadBalancer. Local preserves the client addresses that `--source-ip` rules match.
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: []
+  # A LoadBalancer needs access.mode=enforcing unless this is true.
+  allowAnonymous: false
 
 rocketmq4:
   enabled: true

@@ -10,6 +10,9 @@
 {{- if and (eq $values.service.type "LoadBalancer") $values.rocketmq4.enabled (not $values.rocketmq4.host) -}}
   {{- fail "service.type=LoadBalancer needs rocketmq4.host, the load balancer's address, or rocketmq4.enabled=false" -}}
 {{- end -}}
+{{- if and (eq $values.service.type "LoadBalancer") (ne $values.access.mode "enforcing") (not $values.service.allowAnonymous) -}}
+  {{- fail (printf "service.type=LoadBalancer with access.mode=%s gives full access, also to the console, to anyone who reaches the load balancer; set access.mode=enforcing, or accept this with service.allowAnonymous=true" $values.access.mode) -}}
+{{- end -}}
 {{- range $values.removedNodes -}}
   {{- if le (int .) (int $values.replicas) -}}
     {{- fail (printf "removedNodes lists node %d, but replicas=%d runs it; delete its old volume claim and remove it from the list" (int .) (int $values.replicas)) -}}
