@@ -7,6 +7,7 @@ use ledgermq_common::names::excerpt;
 use ledgermq_common::{ConsumerGroupName, FeatureLevel, GroupName, TopicName};
 use ledgermq_edge::Edge;
 use ledgermq_edge::metadata::directory::Draft;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::topology::{ClusterView, home_of};
 use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, Refused};
 use ledgermq_proto::admin as wire;
@@ -47,6 +48,17 @@ impl Cluster {
     pub(crate) fn node(&self) -> Result<&dyn Node> {
         let node = self.node.as_deref();
         node.ok_or_else(|| Error::unsupported("a name server cannot execute this call; send it to a broker"))
+    }
+
+    /// Whether the principal must show that its request leaves this resource as it is, because it may only create it.
+    pub fn only_creates(&self, reconfigure: Intent<'_>) -> bool {
+        let guard = self.edge.guard();
+        guard.is_on() && !self.context.internal && !guard.vouches_for(&self.context, [reconfigure])
+    }
+
+    /// For a permission that depends on what the request has found.
+    pub fn authorize(&self, intent: Intent<'_>) -> Result<()> {
+        Ok(self.edge.guard().authorize(&self.context, [intent])?)
     }
 
     /// For steps that the principal needs no permission of its own for.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
+use ledgermq_proto::admin::retry_policy::Backoff;
+use ledgermq_proto::admin::set_consumer_group_request::Backoff as NewBackoff;
 
 use crate::kafka::partition_groups;
 use crate::lookup::{check_consumer_group, check_topic};
@@ -11,6 +14,12 @@ use crate::paging::{fit, next_page, page_size};
 use crate::{Change, Cluster, Result};
 
 impl Change {
+    /// Rejects a request that would change an existing consumer group unless the principal may update it. Returns whether
+    /// further changes must be rejected, too.
+    pub async fn authorize_settings(&self, request: &wire::SetConsumerGroupRequest) -> Result<bool> {
+        authorize_settings(self, request).await
+    }
+
     pub async fn set_consumer_group(&self, request: wire::SetConsumerGroupRequest) -> Result<()> {
         set(self, request).await.map(drop)
     }
@@ -37,10 +46,63 @@ pub async fn set(
     Ok(wire::SetConsumerGroupResponse { consumer_group })
 }
 
+async fn authorize_settings(cluster: &Cluster, request: &wire::SetConsumerGroupRequest) -> Result<bool> {
+    let reconfigure = Intent::ReconfigureGroup(&request.name);
+    if !cluster.only_creates(reconfigure) {
+        return Ok(false);
+    }
+    let asked = wire::ShowConsumerGroupRequest { name: request.name.clone(), with_members: false };
+    let Some(present) = show(cluster, asked).await?.consumer_group.filter(|group| group.exists) else {
+        return Ok(false);
+    };
+    if changes(request, present) {
+        cluster.authorize(reconfigure)?;
+    }
+    Ok(true)
+}
+
+fn changes(request: &wire::SetConsumerGroupRequest, present: wire::ConsumerGroup) -> bool {
+    fn differs<T: PartialEq>(wanted: Option<T>, present: T) -> bool {
+        wanted.is_some_and(|wanted| wanted != present)
+    }
+    // Without `..`, so that a new setting cannot be forgotten.
+    let wire::SetConsumerGroupRequest {
+        name: _,
+        fifo,
+        max_attempts,
+        backoff,
+        priority_factor,
+        lite_bind_topic,
+        lite_exclusive,
+        lite_client_quota,
+        lite_reset_offset_exclusive,
+        lite_reset_offset_unsubscribe,
+        pops,
+    } = request.clone();
+    let (retry, attributes) = (present.retry.unwrap_or_default(), present.attributes.unwrap_or_default());
+    let backoff = backoff.map(|backoff| match backoff {
+        NewBackoff::Exponential(of) => Backoff::Exponential(of),
+        NewBackoff::Customised(of) => Backoff::Customised(of),
+    });
+    differs(fifo, present.fifo)
+        || differs(pops, present.pops)
+        || differs(Some(max_attempts).filter(|max| *max > 0), retry.max_attempts)
+        || differs(backoff.map(Some), retry.backoff)
+        || differs(priority_factor, attributes.priority_factor)
+        || differs(lite_bind_topic, attributes.lite_bind_topic)
+        || differs(lite_exclusive, attributes.lite_exclusive)
+        || differs(lite_client_quota, attributes.lite_client_quota)
+        || differs(lite_reset_offset_exclusive, attributes.lite_reset_offset_exclusive)
+        || differs(lite_reset_offset_unsubscribe, attributes.lite_reset_offset_unsubscribe)
+}
+
 /// The home group goes first: it rejects invalid settings, and a joining broker group copies its consumer groups.
 async fn change_everywhere(cluster: &Cluster, name: &str, step: Operation) -> Result<()> {
     loop {
         let (mut draft, home) = (cluster.draft_consumer_group(name).await?, cluster.home()?);
+        if let Operation::SetConsumerGroup(request) = &step {
+            authorize_settings(cluster, request).await?;
+        }
         let mut groups = draft.all_groups();
         groups.sort_by_key(|group| *group != home);
         groups.iter().for_each(|group| draft.operate(group, step.clone()));

@@ -57,6 +57,7 @@ pub use self::names::check_names;
 use self::node::Node;
 pub use self::permissions::AdminRequest;
 pub use self::topics::topic_config::TopicUpdate;
+pub use self::users::replacing_denies;
 
 /// Cheap to clone.
 #[derive(Clone)]

@@ -71,7 +71,8 @@ pub async fn list_retained(
     let Reply::Retained(mut page) = call(cluster, Request::ListRetained(request)).await? else {
         return Err(Error::wrong_response());
     };
-    page.messages.retain(|message| !hides(cluster, Intent::BrowseTopic(&message.topic)));
+    let guard = cluster.edge().guard();
+    page.messages.retain(|message| !guard.hides_subject(cluster.context(), &message.topic, &message.subject));
     Ok(page)
 }
 

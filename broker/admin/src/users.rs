@@ -9,12 +9,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ledgermq_access::rule::parse_decision;
 use ledgermq_access::{
     Actions, Keys, Need, Pattern, Resource, ResourceKind, SubjectNeed, User, UserKind, UserStatus, Users,
     check_name, check_secret,
 };
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::policy::users::wire::{read_rule, read_stored};
+use ledgermq_common::subjects::DEFAULT_TOPIC;
+use ledgermq_edge::policy::users::wire::{read_rule, read_stored, without_marks, write};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -115,6 +117,21 @@ pub async fn change(
     Ok(changed)
 }
 
+/// Lets the entries that `replaces` selects by whether they deny take the place of any Deny rule. Each gets two entries
+/// before it, which widen that rule to all actions and addresses and then lift it. The change is applied as a whole.
+pub fn replacing_denies(set: wire::SetAcl, replaces: impl Fn(bool) -> bool) -> wire::SetAcl {
+    let selected = set.entries.iter().filter(|entry| replaces(parse_decision(&entry.decision) == Ok(false)));
+    let lifts = selected.flat_map(|entry| {
+        ["Deny", "Allow"].map(|decision| wire::AclEntry {
+            actions: vec!["All".to_owned()],
+            source_ips: Vec::new(),
+            decision: decision.to_owned(),
+            ..entry.clone()
+        })
+    });
+    wire::SetAcl { entries: lifts.chain(set.entries.iter().cloned()).collect() }
+}
+
 fn exists(username: &str) -> Error {
     Error::already_exists(format!("user {username} exists"))
 }
@@ -128,6 +145,11 @@ fn validate(request: &mut wire::ChangeUserRequest) -> Result<(Option<String>, &'
             (Some(std::mem::take(&mut create.password)), "create")
         }
         Some(Change::Update(update)) => {
+            if *update == wire::UpdateUser::default() {
+                return Err(Error::invalid_argument(
+                    "password, user_type and user_status are empty; specify one",
+                ));
+            }
             check_type(&update.user_type)?;
             if !update.user_status.is_empty() {
                 UserStatus::parse(&update.user_status)?;
@@ -200,11 +222,11 @@ pub async fn list(cluster: &Cluster, request: wire::ListUsersRequest) -> Result<
         let found = stored(cluster, &request.username).await?;
         let found = found
             .ok_or_else(|| Error::not_found(format!("there is no user {}", excerpt(&request.username))))?;
-        let users = vec![ledgermq_edge::policy::users::wire::write(&found)];
+        let users = vec![write(&found)];
         return Ok(wire::ListUsersResponse { users, next: String::new() });
     }
     let page = page(cluster, request.after).await?;
-    let users = page.users.into_iter().filter_map(|stored| stored.user).collect();
+    let users = page.users.into_iter().filter_map(without_marks).collect();
     Ok(wire::ListUsersResponse { users, next: page.next })
 }
 
@@ -228,7 +250,10 @@ pub async fn test(cluster: &Cluster, request: wire::TestAclRequest) -> Result<wi
         })?),
     };
     let user = stored(cluster, &request.username).await?;
-    let users = Users::new(&user, &Keys::default());
+    let mut users = Users::new(&user, &Keys::default());
+    if let Some(bound) = cluster.edge().metadata().bound_topics(&cluster.home()?, user.as_slice()).await? {
+        users = users.with_device_topics(DEFAULT_TOPIC, bound);
+    }
     let judged = if kind == ResourceKind::Subject {
         let (bindings, subject) =
             (cluster.edge().mqtt().device_bindings(cluster.context()).await?, name.unwrap_or("#"));
@@ -237,7 +262,8 @@ pub async fn test(cluster: &Cluster, request: wire::TestAclRequest) -> Result<wi
             SubjectNeed { subject, topic: bindings.topic_of(subject), client_id: "${client}", actions };
         users.judge_subject(&request.username, &need, from)
     } else {
-        users.judge(&request.username, &Need { name, ..Need::every(kind, actions) }, from)
+        let of_all_subjects = kind == ResourceKind::Topic && actions == Actions::SUB;
+        users.judge(&request.username, &Need { name, of_all_subjects, ..Need::every(kind, actions) }, from)
     };
     Ok(wire::TestAclResponse { allowed: judged.allows(), reason: judged.to_string() })
 }

@@ -102,7 +102,10 @@ impl PlainAcl {
         let mut add = |policy, kind, pattern, actions, allows| {
             if actions != Actions::NONE {
                 let resource = Resource { kind: Some(kind), pattern };
-                account.rules.push((policy, Rule { resource, actions, sources: Vec::new(), allows }));
+                account.rules.push((
+                    policy,
+                    Rule { resource, actions, sources: Vec::new(), allows, is_legacy: false },
+                ));
             }
         };
         for (field, kind) in

@@ -1,7 +1,7 @@
 //! A user to import, and the users of ACL 2.0.
 //!
 //! RocketMQ keeps the users of ACL 2.0 in RocksDB and returns them, with their passwords, to a super user. Its rules
-//! have the same meaning as LedgerMQ's.
+//! have the same meaning as LedgerMQ's, except that its `Create` also changes what exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -146,6 +146,7 @@ fn account<'a>(user: &UserInfo, acls: impl Iterator<Item = &'a AclInfo>) -> Resu
                 actions: Actions::parse(actions.iter().map(String::as_str))?,
                 sources: source_ips.iter().map(|source| Source::parse(source)).collect::<Result<_, _>>()?,
                 allows: parse_decision(decision)?,
+                is_legacy: false,
             };
             account.rules.push((kind, rule));
         }
@@ -163,7 +164,8 @@ fn keep_cluster_denied(account: &mut Account, left_out: &mut Omissions) {
     if account.rules.iter().any(|(_, rule)| is_named_deny(rule)) {
         account.rules.retain(|(_, rule)| !is_of_cluster(rule));
         let resource = Resource { kind: Some(ResourceKind::Cluster), pattern: Pattern::Any };
-        let deny = Rule { resource, actions: Actions::ALL, sources: Vec::new(), allows: false };
+        let deny =
+            Rule { resource, actions: Actions::ALL, sources: Vec::new(), allows: false, is_legacy: false };
         account.rules.push((PolicyKind::Custom, deny));
         let reason =
             "a rule denies a cluster by name, so all Cluster rules are replaced by `Cluster:* All Deny`";

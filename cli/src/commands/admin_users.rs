@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use ledgermq_admin::replacing_denies;
 use ledgermq_client::Admin;
 use ledgermq_common::audit::AuditEvent;
 use ledgermq_common::clock::UnixMillis;
@@ -55,9 +56,10 @@ pub enum UserCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum AclCommand {
-    /// Add an ACL entry that allows or denies actions. Replaces an existing entry for the same resource.
+    /// Add an ACL entry that allows or denies actions. Replaces an existing entry for the same resource, but a Deny
+    /// entry only if the new one names all of its actions and addresses.
     Create(Entries),
-    /// Same as `create`.
+    /// Same as `create`, except that a Deny entry replaces any other.
     Update(Entries),
     /// Delete a user's ACL entries for the specified resources, or all entries of the policy.
     Delete {
@@ -112,6 +114,9 @@ pub struct Entries {
     /// Custom or Default. Default entries apply only when no Custom entry matches.
     #[arg(long = "policy", default_value = "Custom", value_name = "POLICY")]
     policy: String,
+    /// Replace a Deny entry for the same resource, even if that lifts it for other actions or addresses.
+    #[arg(long)]
+    replace: bool,
 }
 
 /// `mqadmin` calls a user `User:alice`.
@@ -179,9 +184,10 @@ pub async fn user(admin: &Admin, command: UserCommand, yes: bool) -> anyhow::Res
 }
 
 pub async fn acl(admin: &Admin, command: AclCommand) -> anyhow::Result<(String, Value)> {
+    let is_update = matches!(command, AclCommand::Update(_));
     match command {
         AclCommand::Create(entries) | AclCommand::Update(entries) => {
-            let Entries { username, resources, actions, source_ips, decision, policy } = entries;
+            let Entries { username, resources, actions, source_ips, decision, policy, replace } = entries;
             let entry = |resource| wire::AclEntry {
                 policy_type: policy.clone(),
                 resource,
@@ -190,6 +196,7 @@ pub async fn acl(admin: &Admin, command: AclCommand) -> anyhow::Result<(String, 
                 decision: decision.clone(),
             };
             let set = wire::SetAcl { entries: resources.into_iter().map(entry).collect() };
+            let set = replacing_denies(set, |denies| replace || (is_update && denies));
             change(admin, &username, Change::SetAcl(set)).await?;
             let user = get(admin, username).await?;
             Ok((acl_as_text(std::slice::from_ref(&user)), as_json(&user)))

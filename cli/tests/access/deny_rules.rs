@@ -19,7 +19,8 @@ async fn set_rules(cluster: &Secured, rules: &[&str]) {
         let [policy_type, resource, action, decision] = words.try_into().unwrap();
         let entry =
             wire::AclEntry { policy_type, resource, actions: vec![action], decision, source_ips: Vec::new() };
-        cluster.change("alice", Change::SetAcl(wire::SetAcl { entries: vec![entry] })).await;
+        let set = ledgermq_admin::replacing_denies(wire::SetAcl { entries: vec![entry] }, |_| true);
+        cluster.change("alice", Change::SetAcl(set)).await;
     }
 }
 

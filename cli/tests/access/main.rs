@@ -7,6 +7,7 @@ mod administration;
 mod cluster;
 mod config_check;
 mod deny_rules;
+mod effects;
 mod everywhere;
 mod key_files;
 mod messaging;

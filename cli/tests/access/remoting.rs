@@ -34,7 +34,7 @@ pub const OF_GROUP: Fields = &[
     ("extraInfo", "0 0 0 0 0 group-1 0 0"),
     ("offset", "0"),
 ];
-const HEARTBEAT: &str = r#"{"clientID":"c@1","consumerDataSet":[{"groupName":"shipping","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":"orders","subString":"*"},{"topic":"%RETRY%shipping","subString":"*"}]}]}"#;
+pub const HEARTBEAT: &str = r#"{"clientID":"c@1","consumerDataSet":[{"groupName":"shipping","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":"orders","subString":"*"},{"topic":"%RETRY%shipping","subString":"*"}]}]}"#;
 const LOCK: &str = r#"{"consumerGroup":"shipping","clientId":"c@1","mqSet":[{"topic":"orders","brokerName":"group-1","queueId":0}]}"#;
 const ASSIGNMENT: &str = r#"{"topic":"orders","consumerGroup":"shipping","clientId":"c@1","messageModel":"CLUSTERING","mode":"PULL"}"#;
 const FILTER: &str =
@@ -166,7 +166,7 @@ pub const ROWS: &[Row] = rows! {
     BROKER VIEW_MESSAGE_BY_ID &[], &[("offset", "-1")], "";
     BROKER UPDATE_AND_CREATE_TOPIC &[("Topic:remade", "Create")], REMADE, "";
     BROKER UPDATE_AND_CREATE_TOPIC_LIST &[("Topic:remade", "Create"), ("Topic:listed", "Create")], &[],
-        r#"{"topicConfigList":[{"topicName":"remade"},{"topicName":"listed"}]}"#;
+        r#"{"topicConfigList":[{"topicName":"remade","readQueueNums":1,"writeQueueNums":1},{"topicName":"listed"}]}"#;
     BROKER UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST &[("Group:listed", "Create")], &[],
         r#"{"groupConfigList":[{"groupName":"listed"}]}"#;
     BROKER INVOKE_BROKER_TO_GET_CONSUMER_STATUS &[("Topic:orders", "Get"), ("Group:remade", "Get")], OF_TOOL, "";
@@ -289,6 +289,15 @@ pub async fn check_places(cluster: &Secured) {
         cluster.allow_alice(needs).await;
         assert_eq!(verdict(ask(cluster, alice, BROKER, code, &fields, "").await), None, "{code}");
     }
+
+    // The retry topic would hand out a message whose MQTT name is denied.
+    let rule = "admin acl create alice --resources Mqtt:orders/# --actions Sub --decision Deny";
+    for line in [rule, "admin mqtt bind orders"] {
+        let (is_good, told) = cluster.type_in(Who::ROOT, line);
+        assert!(is_good, "{told}");
+    }
+    let send_back = async || ask(cluster, alice, BROKER, request::CONSUMER_SEND_MSG_BACK, &fields, "").await;
+    cluster.until("the Deny", async || verdict(send_back().await).is_some()).await;
 }
 
 /// As `mqadmin createUser`, `createAcl` and their like do it: at each broker in turn.

@@ -22,6 +22,7 @@ fn main() {
             actions: Actions::PUB,
             sources: Vec::new(),
             allows: true,
+            is_legacy: false,
         };
         let alice = User {
             name: "alice".to_owned(),

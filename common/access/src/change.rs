@@ -85,7 +85,7 @@ mod tests {
 
     fn rule(resource: &str, actions: Actions) -> Rule {
         let resource = Resource::parse(resource).expect(resource);
-        Rule { resource, actions, sources: Vec::new(), allows: true }
+        Rule { resource, actions, sources: Vec::new(), allows: true, is_legacy: false }
     }
 
     #[test]

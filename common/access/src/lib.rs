@@ -14,6 +14,7 @@
 //! | [`rule`], [`resource`], [`source`] | what a rule says, for what, and for whom |
 //! | [`subject`] | rules for the subjects of devices |
 //! | [`change`] | what administrators do to a user |
+//! | [`effect`] | the changes that a leader rejects for what they would do |
 //! | [`users`] | all of them, made ready to judge requests |
 //! | [`credential`] | what a client presents: a signature, a password or a token |
 //! | [`token`] | bearer tokens that every node can verify |
@@ -36,6 +37,7 @@
 
 pub mod change;
 pub mod credential;
+pub mod effect;
 pub mod resource;
 pub mod rule;
 pub mod scram;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use crate::Illegal;
-use crate::resource::Resource;
+use crate::resource::{Resource, ResourceKind};
 use crate::source::Source;
 
 /// A set of actions.
@@ -108,6 +108,9 @@ pub struct Rule {
     pub sources: Vec<Source>,
     /// It denies otherwise.
     pub allows: bool,
+    /// It was set below feature level 4, and keeps what it allowed: `Create` also changes what exists, and a Deny of
+    /// subjects does not limit other protocols.
+    pub is_legacy: bool,
 }
 
 impl Rule {
@@ -117,6 +120,15 @@ impl Rule {
         self.actions.meets(actions)
             && (self.sources.is_empty()
                 || from.is_some_and(|from| self.sources.iter().any(|source| source.has(from))))
+    }
+
+    /// Whether it denies subjects in a way that also limits the use of their topics by other protocols.
+    pub fn limits_topics(&self) -> bool {
+        !self.allows && !self.is_legacy && self.resource.kind == Some(ResourceKind::Subject)
+    }
+
+    pub const fn creates_without_updating(&self) -> bool {
+        self.allows && self.actions.meets(Actions::CREATE) && !self.actions.meets(Actions::UPDATE)
     }
 
     pub const fn decision(&self) -> &'static str {

@@ -32,15 +32,26 @@ pub struct Need<'r> {
     /// Each of these is also evaluated alone, and suffices if it is allowed. Otherwise the first rule that
     /// matches any of `actions` decides, so a Deny of one of them rejects the request.
     pub sufficient: Actions,
+    /// These suffice in a [legacy](Rule::is_legacy) rule.
+    pub legacy: Actions,
+    /// The request reads the messages of the topic whatever their subjects, so a Deny of one of those rejects it.
+    pub of_all_subjects: bool,
 }
 
 impl<'r> Need<'r> {
     pub const fn of(kind: ResourceKind, name: &'r str, actions: Actions) -> Self {
-        Self { kind, name: Some(name), actions, sufficient: Actions::NONE }
+        Self { name: Some(name), ..Self::every(kind, actions) }
     }
 
     pub const fn every(kind: ResourceKind, actions: Actions) -> Self {
-        Self { kind, name: None, actions, sufficient: Actions::NONE }
+        Self {
+            kind,
+            name: None,
+            actions,
+            sufficient: Actions::NONE,
+            legacy: Actions::NONE,
+            of_all_subjects: false,
+        }
     }
 
     /// For a request that is a step of one of these actions, such as the route lookup before a send. A Deny of
@@ -93,7 +104,16 @@ impl fmt::Display for Judgement<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SuperUser => f.write_str("a super user may do everything"),
-            Self::Rule(policy, rule) => write!(f, "rule of policy {}: {rule}", policy.as_str()),
+            Self::Rule(policy, rule) => {
+                write!(f, "rule of policy {}: {rule}", policy.as_str())?;
+                if rule.is_legacy && rule.creates_without_updating() {
+                    f.write_str("; it predates feature level 4, so Create also changes what exists")?;
+                }
+                if rule.is_legacy && !rule.allows && rule.resource.kind == Some(ResourceKind::Subject) {
+                    f.write_str("; it predates feature level 4, so it does not limit other protocols")?;
+                }
+                Ok(())
+            }
             Self::NoRule => f.write_str("no rule matches"),
             Self::Disabled => f.write_str("the user is disabled"),
             Self::UnknownUser => f.write_str("the user does not exist"),
@@ -106,6 +126,8 @@ pub struct Users {
     known: HashMap<String, Known>,
     /// Checked for unknown names, so that they take as long as known ones.
     nobody: Verifier,
+    /// The topics that store subjects, each with a filter that matches all of them.
+    device_topics: HashMap<String, String>,
 }
 
 /// A user's secret key, prepared for each kind of credential.
@@ -182,7 +204,20 @@ impl Users {
         Self {
             known: known.collect(),
             nobody: Verifier::new(b"nobody", hmac::Key::new(hmac::HMAC_SHA256, b"nobody")),
+            device_topics: HashMap::new(),
         }
+    }
+
+    /// Applies the Deny rules for subjects to these topics, too. The default topic may have any subject, and each
+    /// other one those that begin with its name.
+    #[must_use]
+    pub fn with_device_topics(self, default: &str, bound: impl IntoIterator<Item = String>) -> Self {
+        let bound = bound.into_iter().map(|topic| (topic.clone(), format!("{topic}/#")));
+        Self { device_topics: bound.chain([(default.to_owned(), "#".to_owned())]).collect(), ..self }
+    }
+
+    pub fn has_device_topics(&self) -> bool {
+        !self.device_topics.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -255,9 +290,18 @@ impl Users {
         if known.kind == UserKind::Super {
             return Judgement::SuperUser;
         }
+        if let Some(topic) = need.name.filter(|_| need.of_all_subjects)
+            && let Some(denied) = self.subject_deny(user, (topic, None), need.actions, from)
+        {
+            return denied;
+        }
         let decided = known.judge(need, from);
         if decided.allows() {
             return decided;
+        }
+        let formerly = known.judge(&Need { actions: need.legacy, ..*need }, from);
+        if matches!(formerly, Judgement::Rule(_, Rule { allows: true, is_legacy: true, .. })) {
+            return formerly;
         }
         let mut alone = need.sufficient.each().map(|actions| known.judge(&Need { actions, ..*need }, from));
         alone.find(|judged| judged.allows()).unwrap_or(decided)
@@ -282,6 +326,22 @@ impl Users {
         let device = Device { user, client_id: need.client_id };
         let mut rules = self.subject_rules(user, need.actions, from);
         rules.any(|(_, rule, filter)| !rule.allows && device.overlaps(filter, need.subject))
+    }
+
+    /// The Deny rule that keeps other protocols from a subject in a topic or, without `subject`, from one that the
+    /// topic may store.
+    pub fn subject_deny(
+        &self,
+        user: &str,
+        (topic, subject): (&str, Option<&str>),
+        actions: Actions,
+        from: Option<IpAddr>,
+    ) -> Option<Judgement<'_>> {
+        let (device, stored) = (Device { user, client_id: "" }, self.device_topics.get(topic)?);
+        let mut rules = self.subject_rules(user, actions, from).filter(|(_, rule, _)| rule.limits_topics());
+        let (policy, rule, _) =
+            rules.find(|(_, _, filter)| device.overlaps(filter, subject.unwrap_or(stored)))?;
+        Some(Judgement::Rule(policy, rule))
     }
 
     fn subject_rules<'u>(

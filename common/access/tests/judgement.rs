@@ -18,7 +18,7 @@ fn rule(text: &str) -> Rule {
     let allows = parse_decision(word()).expect(text);
     let sources = words.next().unwrap_or("").split(',').filter(|source| !source.is_empty());
     let sources = sources.map(|source| Source::parse(source).expect(text)).collect();
-    Rule { resource, actions, sources, allows }
+    Rule { resource, actions, sources, allows, is_legacy: false }
 }
 
 fn alice(custom: &[&str], default: &[&str]) -> User {
@@ -166,7 +166,7 @@ proptest! {
     ) {
         let rules: Vec<Rule> = rules.into_iter().map(|(resource, (actions, allows))| {
             let actions = Actions::from_bits(actions).expect("within");
-            Rule { resource: Resource::parse(&resource).expect("made so"), actions, sources: Vec::new(), allows }
+            Rule { resource: Resource::parse(&resource).expect("made so"), actions, sources: Vec::new(), allows, is_legacy: false }
         }).collect();
         let need = Need { name: name.as_deref(), ..Need::every(kind, Actions::from_bits(actions).expect("within")) };
         let user = User { custom: rules.clone(), ..alice(&[], &[]) };
@@ -203,4 +203,23 @@ fn a_rule_for_a_subject_or_for_its_topic_allows_it_unless_either_denies_it() {
     }
     let device = Users::new([&alice(&[own], &[])], &Keys::default());
     assert!(!device.judge("alice", &need("Topic:mqtt", "Sub"), Some(HERE)).allows());
+}
+
+#[test]
+fn a_legacy_rule_keeps_what_it_allowed() {
+    let change = Need { legacy: Actions::CREATE, ..need("Topic:orders", "Update") };
+    let read = |topic| Need { of_all_subjects: true, ..need(topic, "Sub") };
+    for is_legacy in [false, true] {
+        let mut user = alice(&["Topic:* Create,Sub Allow", "Mqtt:door/+/code Sub Deny"], &[]);
+        user.custom.iter_mut().for_each(|rule| rule.is_legacy = is_legacy);
+        let bound = ["door", "window"].map(str::to_owned);
+        let users = Users::new([&user], &Keys::default()).with_device_topics("mqtt", bound);
+        let allows = |need: &Need<'_>| users.judge("alice", need, None).allows();
+        assert_eq!(
+            [change, read("Topic:door"), read("Topic:mqtt")].map(|need| allows(&need)),
+            [is_legacy; 3]
+        );
+        assert!(allows(&read("Topic:window")) && allows(&read("Topic:orders")));
+        assert!(!allows(&need("Topic:orders", "Update")));
+    }
 }

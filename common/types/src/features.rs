@@ -73,6 +73,9 @@ pub const DEVICE_BACKLOGS: FeatureLevel = FeatureLevel::new(4);
 /// Users and their rules, and what administrators did.
 pub const ACCESS: FeatureLevel = FeatureLevel::new(1);
 
+/// New ACL rules are not legacy ones, and binding a topic counts as a change of the users (`common/access/src/rule.rs`).
+pub const STRICT_RULES: FeatureLevel = FeatureLevel::new(4);
+
 /// Rosters, and broker groups that join a topic.
 pub const ROSTERS: FeatureLevel = FeatureLevel::new(1);
 

@@ -140,6 +140,19 @@ async fn of_consumer_group(cluster: &Cluster, name: &str) -> Result<Fields> {
         Backoff::Exponential(of) => setting("backoff", exponential(&of)),
         Backoff::Customised(of) => setting("backoff", customised(&of)),
     }));
+    for broker_group in cluster.groups()? {
+        let mut options =
+            cluster.edge().consumer().group_options(&broker_group, cluster.context(), name).await?;
+        let Some(of) = options.remove(name) else { continue };
+        let switches = [
+            ("consume_disabled", of.consume_disabled),
+            ("broadcast_disabled", of.broadcast_disabled),
+            ("retries_disabled", of.retries_disabled),
+            ("notifications_disabled", of.notifications_disabled),
+        ];
+        let set = switches.into_iter().filter(|(_, is_set)| *is_set);
+        settings.extend(set.map(|(key, _)| setting(&format!("{key} in {broker_group}"), true)));
+    }
     if let Some(of) = group.attributes {
         settings.extend(fields(json!({
             "priority_factor": of.priority_factor,

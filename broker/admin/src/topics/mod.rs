@@ -15,6 +15,7 @@ use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{READ_QUEUES, WRITE_QUEUES};
 use ledgermq_common::{GroupName, TopicName, rocketmq_names};
 use ledgermq_edge::metadata::directory::{Draft, growth_home};
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::{CallContext, CreateTopic, GroupRequest, GroupResponse, TopicDescription};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -86,9 +87,13 @@ async fn plan_creation(
     }
     // Creating a topic that is in use as a new one would split its message groups.
     if !groups.is_empty() && spread::is_in_use(cluster, &before).await? {
-        if message_type == MessageType::Lite && request.groups.is_empty() {
+        let reconfigure = Intent::ReconfigureTopic(name.as_str());
+        if request.groups.is_empty()
+            && (message_type == MessageType::Lite || cluster.only_creates(reconfigure))
+        {
             return Ok(());
         }
+        cluster.authorize(reconfigure)?;
         return spread::plan(cluster, draft, name, &groups).await;
     }
     let create =

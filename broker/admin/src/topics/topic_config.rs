@@ -7,11 +7,12 @@
 
 use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{
-    Effect, LITE_EXPIRATION, MESSAGE_TYPE, PERM, READ_QUEUES, Setting, TopicConfig, Values, WRITE_QUEUES,
-    message_type, validate,
+    Effect, LITE_EXPIRATION, MESSAGE_TYPE, PERM, READ_QUEUES, RETENTION_BYTES, RETENTION_BYTES_ACTIVE,
+    Setting, TopicConfig, Values, WRITE_QUEUES, message_type, validate,
 };
 use ledgermq_common::{GroupName, TopicName, features};
 use ledgermq_edge::metadata::directory::Draft;
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::TopicDescription;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -29,6 +30,22 @@ pub struct TopicUpdate {
     /// The other settings to change. Without `message.type`, the topic keeps the type that it has in any broker
     /// group, or is NORMAL.
     pub settings: Values,
+}
+
+impl TopicUpdate {
+    fn changes(&self, topic: &TopicDescription) -> bool {
+        let present = topic.settings();
+        let text = |config: &TopicConfig, key: &str| match Setting::named(key) {
+            Some(setting) => config.text(setting).to_owned(),
+            None => config.values().remove(key).unwrap_or_default(),
+        };
+        let wanted = TopicConfig::from(self.settings.clone());
+        let activates_limit = wanted.number::<u64>(&RETENTION_BYTES).is_some()
+            && present.text(&RETENTION_BYTES_ACTIVE) != "true";
+        activates_limit
+            || (self.read_queues, self.write_queues) != (topic.read_queues(), topic.write_queues())
+            || self.settings.keys().any(|key| text(&wanted, key) != text(&present, key))
+    }
 }
 
 impl Change {
@@ -196,6 +213,10 @@ async fn plan_update(
     let described = draft.described.clone();
     if !described.contains_key(group) {
         new_topic_name(name.as_str())?;
+    }
+    // Tools create a topic by the same request to each broker group, and may repeat it.
+    if described.get(group).or(described.values().next()).is_some_and(|topic| update.changes(topic)) {
+        cluster.authorize(Intent::ReconfigureTopic(name.as_str()))?;
     }
     let present_type = described.values().next().map(|topic| topic.message_type);
     let wanted_type = settings

@@ -226,7 +226,7 @@ fn settings(page: &Page, group: &wire::ConsumerGroup, by_offsets: bool) -> Marku
 fn changes(page: &Page, name: &str, group: Option<&wire::ConsumerGroup>) -> Markup {
     let attempts = group.and_then(|group| group.retry.as_ref()).map(|retry| retry.max_attempts.to_string());
     html! {
-        @if page.may(Intent::ConfigureGroup(name)) {
+        @if page.may(Intent::ReconfigureGroup(name)) {
             (action(page, "set-retries", page.t("Set attempts", "设置投递次数")).with("name", name).dialog(
                 &tr!(page, "Set the attempts of {name}", "设置 {name} 的最大投递次数"),
                 html! {

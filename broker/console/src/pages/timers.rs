@@ -1,5 +1,6 @@
 //! Delayed messages that are not due yet.
 
+use ledgermq_common::audit::{AuditEvent, fields, json};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use maud::{Markup, html};
@@ -78,6 +79,12 @@ fn timers(page: &Page, list: &wire::TimerPage) -> Markup {
 
 pub async fn recall(page: &Page) -> Result<Reply> {
     let (topic, handle) = (page.params.required("topic")?, page.params.required("handle")?);
-    page.web.recall(&page.admin.context()?, &topic, &handle).await?;
+    let (context, intent) = (page.admin.context()?, Intent::Produce(&topic));
+    let parameters = fields(json!({ "topic": topic, "recall_handle": handle }));
+    let event = AuditEvent::new("recall message", &intent.resource(), parameters);
+    page.web
+        .admin()
+        .change(&context, &[intent], event, |_| page.web.recall(&context, &topic, &handle))
+        .await?;
     Reply::done("recalled", "timers", &[("topic", page.params.get("filter"))])
 }

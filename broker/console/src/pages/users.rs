@@ -152,7 +152,7 @@ fn rule_dialog(page: &Page, name: &str) -> Markup {
     let label = page.t("Add rule", "添加规则");
     let fields = html! {
         (input(page.t("Resource", "资源"), "resource").required().example("Topic:orders")
-            .hint(page.t("Topic:NAME, Group:NAME or Cluster:NAME; a name may end in *. An existing rule for it is replaced.", "Topic:名称、Group:名称 或 Cluster:名称，名称可以 * 结尾。同一资源的已有规则会被替换。")))
+            .hint(page.t("Topic:NAME, Group:NAME or Cluster:NAME; a name may end in *. An existing rule for it is replaced, unless that would lift a Deny that the new one does not name.", "Topic:名称、Group:名称 或 Cluster:名称，名称可以 * 结尾。同一资源的已有规则会被替换，但不会因此解除新规则未涵盖的拒绝。")))
         fieldset {
             legend { (page.terms.actions) }
             @for action in ACTIONS { label.choice { input type="checkbox" name="actions" value=(action); (action) } }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ledgermq_access::User;
+use ledgermq_access::{Rule, User};
 use ledgermq_common::GroupName;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{GroupOperation, GroupOperationResult, ReadUsers, UsersPage};
+use ledgermq_proto::forward::{DeviceReply, DeviceRequest, device_reply, device_request};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use super::Metadata;
 use crate::policy::users::wire;
 use crate::request::topology::home_of;
-use crate::request::{CallContext, CallFailed, GroupRequest, GroupResponse};
+use crate::request::{CallContext, CallFailed, GroupRequest, GroupResponse, Refused};
 use crate::routing::leader_watch::PAUSE;
 
 /// Until the broker groups are known.
@@ -77,7 +78,17 @@ impl Metadata {
                 }
             };
             let is_unchanged = self.router.guard().changed() == Some(page.changed);
-            self.take_page(cluster, &mut pages.lock(), page);
+            let complete = self.take_page(&mut pages.lock(), page);
+            if let Some(Pages { changed, users, .. }) = complete {
+                let bound = match self.bound_topics(home, &users).await {
+                    Ok(bound) => bound,
+                    Err(refused) => {
+                        tracing::debug!(%home, %refused, "failed to read the bound topics from the home group");
+                        return false;
+                    }
+                };
+                self.router.guard().learn_with(cluster, changed, &users, bound);
+            }
             if is_unchanged {
                 // A leader that is stopping ends each poll at once.
                 tokio::time::sleep(PAUSE).await;
@@ -87,14 +98,35 @@ impl Metadata {
         self.router.watch_leader(home, changed, question, take).await;
     }
 
-    fn take_page(&self, cluster: &str, pages: &mut Pages, page: UsersPage) {
+    /// The topics to which the users' Deny rules for subjects apply; `None` if they have no such rule.
+    pub async fn bound_topics(
+        &self,
+        home: &GroupName,
+        users: &[User],
+    ) -> Result<Option<Vec<String>>, Refused> {
+        if !users.iter().flat_map(|user| user.custom.iter().chain(&user.default)).any(Rule::limits_topics) {
+            return Ok(None);
+        }
+        let kind = Some(device_request::Kind::ReadBindings(device_request::ReadBindings {}));
+        let (context, request) =
+            (CallContext::internal(CLUSTER_WITHIN), GroupRequest::Device(DeviceRequest { kind }));
+        match self.router.call(home, &context, &request).await? {
+            GroupResponse::Device(DeviceReply { kind: Some(device_reply::Kind::Bindings(bound)) }) => {
+                Ok(Some(bound.topics.into_keys().collect()))
+            }
+            other => Err(other.into_error(home)),
+        }
+    }
+
+    /// Returns all users after the last page of a change.
+    fn take_page(&self, pages: &mut Pages, page: UsersPage) -> Option<Pages> {
         if pages.next.is_empty() && self.router.guard().changed() == Some(page.changed) {
-            return;
+            return None;
         }
         if pages.changed != page.changed && !pages.next.is_empty() {
             // The users changed between two pages: from the first one again.
             *pages = Pages::default();
-            return;
+            return None;
         }
         pages.changed = page.changed;
         for stored in &page.users {
@@ -107,9 +139,6 @@ impl Metadata {
             }
         }
         pages.next = page.next;
-        if pages.next.is_empty() {
-            let Pages { changed, users, .. } = std::mem::take(pages);
-            self.router.guard().learn(cluster, changed, &users);
-        }
+        pages.next.is_empty().then(|| std::mem::take(pages))
     }
 }

@@ -205,6 +205,11 @@ impl Link {
         self.check_credential().map(|()| is_allowed)
     }
 
+    /// For each packet of the client.
+    pub fn count_unauthenticated(&self) {
+        self.devices.router().guard().count_unauthenticated(self.context());
+    }
+
     /// Call it after a check of the rules, which deny a disabled user everything.
     pub(super) fn check_credential(&self) -> Result<(), DeviceError> {
         if self.devices.router().guard().has_revoked(self.context()) {

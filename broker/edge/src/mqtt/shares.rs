@@ -66,8 +66,9 @@ impl Link {
             topics.entry(&stream.topic).or_default().extend(GroupName::parse(&stream.group));
         }
         // The backlog in an earlier topic waits for a member that may read that topic.
-        topics
-            .retain(|topic, _| guard.authorize(&context, [Intent::Consume { topic, group: &name }]).is_ok());
+        topics.retain(|topic, _| {
+            guard.authorize(&context, [Intent::ConsumeShare { topic, group: &name }]).is_ok()
+        });
         let mut polls = Vec::new();
         for (name, groups) in topics {
             let request = ReceiveRequest {

@@ -82,6 +82,7 @@ impl Sasl {
             return Err(Closed::because("authentication_failed", why));
         }
         if self.is_done() {
+            call.edge().guard().count_unauthenticated(&call.context);
             return Ok(());
         }
         let from = call.context.peer.map(|peer| peer.ip());

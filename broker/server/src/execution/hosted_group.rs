@@ -118,6 +118,8 @@ pub struct HostedGroup {
     pub(super) coordinator: Coordinator,
     pub(super) partition_groups: super::kafka::partition_groups::PartitionGroups,
     pub(super) usage: Usage,
+    /// Held from the check of a change of users until it is applied.
+    pub(super) user_change: Arc<tokio::sync::Mutex<()>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) settings: Settings,
     pub(super) quotas: Arc<Quotas>,
@@ -231,6 +233,7 @@ impl HostedGroup {
             coordinator: Coordinator::default(),
             partition_groups: Default::default(),
             usage: Usage::default(),
+            user_change: Arc::default(),
             clock: parts.clock,
             settings: parts.settings,
             quotas: parts.quotas,

@@ -331,7 +331,7 @@ async fn carry_out(
         GroupRequest::SyncLite(sync) => lite::sync(hosted, context, sync).await,
         GroupRequest::AwaitTakenLite(wait) => lite::await_taken(hosted, wait).await,
         GroupRequest::StoreBatch(batch) => produce::store_batch(hosted, context, batch).await,
-        GroupRequest::Operation(operation) => operations::execute(hosted, context, operation).await,
+        GroupRequest::Operation(operation) => operations::execute(hosted, guard, context, operation).await,
         GroupRequest::Records(request) => record_batches::execute(hosted, context, request).await,
         GroupRequest::Coordinator(request) => coordinator::execute(hosted, context, request).await,
         GroupRequest::SendBack(failed) => send_back::send_back(hosted, failed).await,

@@ -120,6 +120,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
 
 pub async fn execute(
     hosted: &Arc<HostedGroup>,
+    guard: &ledgermq_edge::policy::users::Guard,
     context: &ledgermq_edge::request::CallContext,
     operation: &wire::GroupOperation,
 ) -> Result<GroupResponse, Ended> {
@@ -234,7 +235,7 @@ pub async fn execute(
         }
         Operation::TraceMessage(request) => Answered::Trace(trace::trace(hosted, request).await?),
         Operation::ReadUsers(request) => Answered::Users(users::read(hosted, request).await?),
-        Operation::ChangeUser(request) => Answered::UserChanged(users::change(hosted, request).await?),
+        Operation::ChangeUser(request) => Answered::UserChanged(users::change(hosted, guard, request).await?),
         Operation::Cut(step) => Answered::Cut(super::cuts::execute(hosted, step).await?),
         Operation::NoteDeed(deed) => Answered::DeedNoted(users::note(hosted, deed).await?),
         Operation::ListAudit(request) => Answered::Audit(users::audit(hosted, request)),

@@ -11,10 +11,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ledgermq_access::{Change, Illegal, PolicyKind, Resource, UserKind, UserStatus};
+use ledgermq_access::effect::{dropped_deny, may_administer};
+use ledgermq_access::{Change, Illegal, PolicyKind, Resource, User, UserKind, UserStatus};
 use ledgermq_common::features;
+use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::wire::{read_policy, read_rule, write, write_stored};
-use ledgermq_edge::request::{Code, Refused};
+use ledgermq_edge::request::{Code, NotExecuted, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change as Asked;
 use ledgermq_state::{Answer, ChangeAccess, Command, Deed, NoteDeed};
@@ -68,14 +70,15 @@ fn page(hosted: &HostedGroup, after: &str) -> wire::UsersPage {
 }
 
 pub async fn change(
-    hosted: &HostedGroup,
+    hosted: &Arc<HostedGroup>,
+    guard: &Guard,
     asked: &wire::ChangeStoredUser,
 ) -> Result<wire::ChangeUserResponse, Ended> {
     check_level(hosted)?;
     let request = asked.change.clone().unwrap_or_default();
     let change =
         read_change(&request).map_err(|illegal| Refused::new(Code::BadRequest, illegal.to_string()))?;
-    let change = change.ok_or_else(|| {
+    let mut change = change.ok_or_else(|| {
         Refused::new(Code::NotImplemented, "the change is of a kind this node does not know")
     })?;
     let is_subject = |resource: &Resource| resource.kind == Some(ledgermq_access::ResourceKind::Subject);
@@ -88,12 +91,54 @@ pub async fn change(
     if names_subject && hosted.state.feature_level() < features::DEVICE_SESSIONS {
         return Err(ledgermq_edge::mqtt::below_level(&hosted.name).into());
     }
+    check_transactional_ids(hosted, &change)?;
+    if let Change::SetRules { rules, .. } = &mut change {
+        let is_legacy = hosted.state.feature_level() < features::STRICT_RULES;
+        rules.iter_mut().for_each(|rule| rule.is_legacy = is_legacy);
+    }
+    let turn = Arc::clone(&hosted.user_change).lock_owned().await;
+    barrier(hosted).await?;
+    check_effect(hosted, guard, &request.username, &change)?;
     let command = ChangeAccess { deed: deed(asked.deed.as_ref()), user: request.username, change };
-    check_transactional_ids(hosted, &command.change)?;
-    match hosted.propose(Command::ChangeAccess(command).encode(hosted.now())).await? {
+    let (leader, command) = (Arc::clone(hosted), Command::ChangeAccess(command).encode(hosted.now()));
+    // In a task: the next change must wait for this one, even if its caller does not.
+    let proposed = tokio::spawn(async move {
+        let _turn = turn;
+        leader.propose(command).await
+    });
+    match proposed.await.map_err(|error| NotExecuted::OutcomeUnknown { detail: error.to_string() })?? {
         Answer::Noted => Ok(wire::ChangeUserResponse { changed: hosted.state.access_changed() }),
         other => Err(unexpected("ChangeAccess", &other)),
     }
+}
+
+/// Rejects a change that would drop a Deny rule unnoticed, or leave nobody to administer the cluster.
+fn check_effect(hosted: &HostedGroup, guard: &Guard, name: &str, change: &Change) -> Result<(), Refused> {
+    // Apply rejects what cannot be done at all.
+    let Some(before) = hosted.state.user(name) else { return Ok(()) };
+    let Ok(after) = change.clone().made_to(name, Some(&before)) else { return Ok(()) };
+    if let Change::SetRules { policy, rules } = change
+        && let Some((deny, rule)) = dropped_deny(before.rules(*policy), rules)
+    {
+        let why = format!(
+            "`{rule}` would remove `{deny}` from user {name}, because a policy has one rule for each resource; to keep \
+             the Deny, name all denied actions and addresses in one rule of policy Custom, and grant with `ledgermq \
+             admin acl create --policy Default`; to remove it, delete it first or add `--replace` to that command"
+        );
+        return Err(Refused::new(Code::PreconditionFailed, why));
+    }
+    let Some(cluster) = guard.cluster_name() else { return Ok(()) };
+    let administers = |user: &User| may_administer(user, &cluster);
+    if administers(&before)
+        && !after.as_ref().is_some_and(administers)
+        && !hosted.state.users().1.iter().any(|user| user.name != name && administers(user))
+    {
+        let why = format!(
+            "user {name} is the last one that can administer the cluster; create another super user first"
+        );
+        return Err(Refused::new(Code::PreconditionFailed, why));
+    }
+    Ok(())
 }
 
 /// A replica of an older release could not read a command that names a transactional id.

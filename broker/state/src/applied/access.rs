@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use ledgermq_access::{self as access, User};
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::features;
 use ledgermq_common::limits::USERS_MAX;
 
 use super::Applied;
@@ -119,15 +120,27 @@ impl Applied {
                 self.access.names.remove(&name);
             }
         }
-        self.access.changed = self.applying_index.get();
-        self.dirty.extend([RecordKey::AccessUser(id), RecordKey::AccessChanged(Alone)]);
-        effects.access = true;
+        self.dirty.insert(RecordKey::AccessUser(id));
+        self.note_access_change(effects);
         let without_secret = |user: Option<Arc<User>>| {
             user.map(|user| Arc::new(User { secret: Vec::new(), ..Arc::unwrap_or_clone(user) }))
         };
         let (before, after) = (without_secret(before), without_secret(after));
         self.remember(Audited { at: self.scalars.now, deed, before, after });
         Ok(Answer::Noted)
+    }
+
+    /// Deny rules for subjects apply to the bound topics, so nodes must load both again.
+    pub(super) fn note_binding_change(&mut self, effects: &mut Effects) {
+        if self.feature_level() >= features::STRICT_RULES && !self.access.users.is_empty() {
+            self.note_access_change(effects);
+        }
+    }
+
+    fn note_access_change(&mut self, effects: &mut Effects) {
+        self.access.changed = self.applying_index.get();
+        self.dirty.insert(RecordKey::AccessChanged(Alone));
+        effects.access = true;
     }
 
     pub(super) fn note_deed(&mut self, command: NoteDeed) -> Answer {

@@ -233,7 +233,7 @@ impl Applied {
             Command::DisconnectDevices(command) => Ok(Answer::Device(self.disconnect_devices(command))),
             Command::PublishWills(command) => Ok(Answer::Device(self.publish_wills(&command, effects))),
             Command::ExpireDevices(command) => Ok(Answer::Device(self.expire_devices(command))),
-            Command::BindTopic(command) => Ok(Answer::Device(self.bind_topic(&command))),
+            Command::BindTopic(command) => Ok(Answer::Device(self.bind_topic(&command, effects))),
             Command::UnbindTopic(command) => self.unbind_topic(&command, effects).map(Answer::Device),
             Command::SettleStreams(command) => Ok(Answer::Device(self.settle_streams(&command))),
             Command::KeepForSessions(command) => Ok(Answer::Device(self.keep_for_sessions(command))),

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | deed | who did it text, from where text, what it was text; the leader's words, which stay as they are |
 //! | change | u8 and by that: 1 create (type u8, status u8, secret), 2 update (each of them or 0, the secret as a list of none or one), 3 delete, 4 set rules (policy u8, rules), 5 delete rules (policy u8, list of resources) |
-//! | rule | resource text, actions u8 as bits, list of addresses as texts, allows u8 |
+//! | rule | resource text, actions u8 as bits, list of addresses as texts, flags u8 (1 allows; 2 not legacy, from feature level 4) |
 //!
 //! Types, statuses, policies and actions have the numbers of `ledgermq_access`.
 
@@ -43,7 +43,6 @@ pub struct NoteDeed {
 encoded_fields!(Deed { by, from, what });
 encoded_fields!(ChangeAccess { deed, user, change });
 encoded_fields!(NoteDeed { deed });
-encoded_fields!(Rule { resource, actions, sources, allows });
 encoded_fields!(User { name, kind, status, secret, custom, default });
 
 macro_rules! numbers {
@@ -85,6 +84,33 @@ impl Encoded for Actions {
 
     fn read(reader: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         Self::from_bits(reader.u8(field)?).ok_or_else(|| reader.malformed(field))
+    }
+}
+
+const ALLOWS: u8 = 1;
+const NOT_LEGACY: u8 = 2;
+
+impl Encoded for Rule {
+    fn put(&self, out: &mut BytesMut) {
+        self.resource.put(out);
+        self.actions.put(out);
+        self.sources.put(out);
+        out.put_u8(if self.allows { ALLOWS } else { 0 } | if self.is_legacy { 0 } else { NOT_LEGACY });
+    }
+
+    fn read(reader: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
+        let (resource, actions) = (Encoded::read(reader, "resource")?, Encoded::read(reader, "actions")?);
+        let (sources, flags) = (Encoded::read(reader, "sources")?, reader.u8("flags")?);
+        if flags & !(ALLOWS | NOT_LEGACY) != 0 {
+            return Err(reader.malformed("flags"));
+        }
+        Ok(Self {
+            resource,
+            actions,
+            sources,
+            allows: flags & ALLOWS != 0,
+            is_legacy: flags & NOT_LEGACY == 0,
+        })
     }
 }
 

@@ -442,11 +442,11 @@ fn access() -> impl Strategy<Value = Command> {
     let policy = || prop_oneof![Just(PolicyKind::Custom), Just(PolicyKind::Default)];
     let resource =
         || "(\\*|Topic:[a-z]{1,5}\\*?)".prop_map(|text| Resource::parse(&text).expect("a resource"));
-    let rule = (resource(), 1u8..128, vec(0u8..33, 0..3), any::<bool>()).prop_map(
-        |(resource, actions, sources, allows)| {
+    let rule = (resource(), 1u8..128, vec(0u8..33, 0..3), any::<[bool; 2]>()).prop_map(
+        |(resource, actions, sources, [allows, is_legacy])| {
             let sources = sources.into_iter().map(|bits| Source::parse(&format!("10.0.0.0/{bits}")));
             let sources = sources.collect::<Result<_, _>>().expect("networks");
-            Rule { resource, actions: Actions::from_bits(actions).expect("some"), sources, allows }
+            Rule { resource, actions: Actions::from_bits(actions).expect("some"), sources, allows, is_legacy }
         },
     );
     let secret = || vec(any::<u8>(), 0..9);

@@ -35,7 +35,7 @@ fn users_change_one_by_one_and_who_did_it_is_remembered_without_secrets() {
     assert_eq!(replica.state.access_changed(), first, "what is refused is no change");
 
     let resource = Resource::parse("Topic:orders").expect("a resource");
-    let rule = Rule { resource, actions: Actions::PUB, sources: Vec::new(), allows: true };
+    let rule = Rule { resource, actions: Actions::PUB, sources: Vec::new(), allows: true, is_legacy: false };
     let policy = PolicyKind::Custom;
     change(&mut replica, "alice", Change::SetRules { policy, rules: vec![rule.clone()] });
     let alice = replica.state.user("alice").expect("there");

@@ -594,6 +594,7 @@ impl Leader {
                     actions,
                     sources: Vec::new(),
                     allows: true,
+                    is_legacy: true,
                 };
                 let policy = PolicyKind::Custom;
                 let change = match change {

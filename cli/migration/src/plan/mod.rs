@@ -135,7 +135,16 @@ impl Plan {
                 _ => Err("it is defined several times, with different secrets or permissions".to_owned()),
             };
             match checked {
-                Ok(()) => self.users.append(&mut definitions),
+                Ok(()) => {
+                    let rules = definitions.iter().flat_map(|account| &account.rules);
+                    for (_, rule) in rules.filter(|(_, rule)| rule.creates_without_updating()) {
+                        self.warn(format!(
+                            "user {name} has `{rule}`, which in RocketMQ also changes what exists; grant Update if it \
+                             must do so"
+                        ));
+                    }
+                    self.users.append(&mut definitions);
+                }
                 Err(reason) => self.left_out.add(format!("user {name}"), reason),
             }
         }

@@ -9,6 +9,7 @@
 //! A rejection reveals neither which users exist nor which rule decided. Administrators get that from
 //! `ledgermq admin acl test`.
 
+mod device_topics;
 mod revocation;
 mod scram;
 mod subjects;
@@ -19,8 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ledgermq_access::{Credential, Keys, Need, Presented, ResourceKind, User, Users};
+use ledgermq_access::{Credential, Judgement, Keys, Need, Presented, ResourceKind, User, Users};
 use ledgermq_common::names::excerpt;
+use ledgermq_common::subjects::DEFAULT_TOPIC;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -105,9 +107,22 @@ impl Guard {
         self.known.borrow().as_ref().map(|known| known.changed)
     }
 
+    /// The name by which rules know the cluster; `None` if this node checks no access, or has not loaded the users.
+    pub fn cluster_name(&self) -> Option<String> {
+        self.known.borrow().as_ref().filter(|_| self.is_on()).map(|known| known.cluster.clone())
+    }
+
     /// These are all users from now on.
     pub fn learn(&self, cluster: &str, changed: u64, users: &[User]) {
-        let users = Users::new(users, &self.keys);
+        self.learn_with(cluster, changed, users, None);
+    }
+
+    /// `bound` are the topics that store subjects. They matter only if a rule denies subjects.
+    pub fn learn_with(&self, cluster: &str, changed: u64, users: &[User], bound: Option<Vec<String>>) {
+        let mut users = Users::new(users, &self.keys);
+        if let Some(bound) = bound {
+            users = users.with_device_topics(DEFAULT_TOPIC, bound);
+        }
         if let Some(problem) = key_mismatch(&users) {
             tracing::warn!("{problem}");
         }
@@ -249,8 +264,16 @@ impl Guard {
         }
         for need in needs {
             let need = known.with_cluster_name(need);
-            if !known.users.judge(user, &need, from).allows() {
-                self.refuse(no_permission(user, &need), from)?;
+            match known.users.judge(user, &need, from) {
+                judged if judged.allows() => {}
+                Judgement::Rule(_, rule) if rule.limits_topics() => {
+                    let why = format!(
+                        "{}, which can store MQTT names that it is denied",
+                        no_permission(user, &need)
+                    );
+                    self.refuse(why, from)?;
+                }
+                _ => self.refuse(no_permission(user, &need), from)?,
             }
         }
         Ok(())
@@ -314,13 +337,17 @@ impl Guard {
     }
 
     /// Authorizes a request to a broker group by its content, whether or not a front has checked it. A permissive
-    /// node skips this, so that it counts a request only once.
+    /// node skips what fronts check, so that it counts a request only once.
     pub(crate) fn authorize_request(
         &self,
         context: &CallContext,
         request: &GroupRequest,
     ) -> Result<(), Refused> {
-        if self.lets_everybody_in() { Ok(()) } else { self.authorize(context, needs::of(request)) }
+        if !self.lets_everybody_in() {
+            self.authorize(context, needs::of(request))?;
+        }
+        // No front checks these.
+        self.check_subjects(context, request)
     }
 
     /// Authorizes a request on the leader that executes it, whichever node admitted it.

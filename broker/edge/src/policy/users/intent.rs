@@ -1,7 +1,8 @@
 //! The permission table: what a client intends to do, and the permissions that this requires.
 //!
 //! Fronts, the admin service and the leader name an [`Intent`]. Only this file maps one to ACL actions and
-//! resources, so an operation requires the same permissions in every protocol. The mapping is RocketMQ's.
+//! resources, so an operation requires the same permissions in every protocol. The mapping is RocketMQ's, except
+//! that `Create` does not change what exists.
 
 use ledgermq_access::{Actions, Need, ResourceKind};
 use ledgermq_common::names::RETRY_TOPIC_PREFIX;
@@ -29,6 +30,11 @@ pub enum Intent<'r> {
         topic: &'r str,
         group: &'r str,
     },
+    /// Consume as a member of a shared subscription, whose filter is authorized on its own.
+    ConsumeShare {
+        topic: &'r str,
+        group: &'r str,
+    },
     /// Find the queues of a topic in order to produce or consume.
     Route(&'r str),
     /// Find the queues of a topic for any purpose, including inspection.
@@ -52,8 +58,10 @@ pub enum Intent<'r> {
 
     CreateTopic(&'r str),
     UpdateTopic(&'r str),
-    /// Create or update.
+    /// A step of creating or updating.
     ConfigureTopic(&'r str),
+    /// Change a topic by a request that would have created it.
+    ReconfigureTopic(&'r str),
     DeleteTopic(&'r str),
     InspectTopic(&'r str),
     InspectAllTopics,
@@ -69,8 +77,10 @@ pub enum Intent<'r> {
 
     CreateGroup(&'r str),
     UpdateGroup(&'r str),
-    /// Create or update.
+    /// Create, or a step of updating.
     ConfigureGroup(&'r str),
+    /// Change a group by a request that would have created it.
+    ReconfigureGroup(&'r str),
     DeleteGroup(&'r str),
     InspectGroup(&'r str),
     /// Read the dead letters or deliveries of a group without consuming them.
@@ -105,13 +115,16 @@ impl<'r> Intent<'r> {
         };
         let need = match self {
             Self::Consume { topic: of_topic, group: of_group } => {
+                return (Some(reading(topic(of_topic, Actions::SUB))), group(of_group, Actions::SUB));
+            }
+            Self::ConsumeShare { topic: of_topic, group: of_group } => {
                 return (Some(topic(of_topic, Actions::SUB)), group(of_group, Actions::SUB));
             }
             Self::ReadOffset { topic, group } => return both(topic, group, SUB_OR_GET),
             Self::CommitOffset { topic, group } => return both(topic, group, SUB_OR_UPDATE),
             Self::Produce(name) => topic(name, Actions::PUB),
             Self::AutoCreateTopic(name) => topic(name, Actions::PUB.or(Actions::CREATE)),
-            Self::Subscribe(name) => topic(name, Actions::SUB),
+            Self::Subscribe(name) => reading(topic(name, Actions::SUB)),
             Self::Participate(name) => group(name, Actions::SUB),
             Self::Route(name) => any_of(name, PUB_OR_SUB),
             Self::LookUpTopic(name) => any_of(name, PUB_OR_SUB.or(Actions::GET)),
@@ -127,14 +140,15 @@ impl<'r> Intent<'r> {
             Self::CreateTopic(name) => topic(name, Actions::CREATE),
             Self::UpdateTopic(name) => topic(name, Actions::UPDATE),
             Self::ConfigureTopic(name) => topic(name, CREATE_OR_UPDATE),
+            Self::ReconfigureTopic(name) => Need { legacy: Actions::CREATE, ..topic(name, Actions::UPDATE) },
             Self::DeleteTopic(name) => topic(name, Actions::DELETE),
             Self::InspectTopic(name) => topic(name, Actions::GET),
-            Self::BrowseTopic(name) => topic(name, SUB_OR_GET),
+            Self::BrowseTopic(name) => reading(topic(name, SUB_OR_GET)),
             Self::InspectAllTopics | Self::SearchMessages("") | Self::ListTransactions("") => {
                 Need::every(ResourceKind::Topic, Actions::GET)
             }
             // For these two, a retry topic needs a rule of its own.
-            Self::SearchMessages(name) => Need::of(ResourceKind::Topic, name, SUB_OR_GET),
+            Self::SearchMessages(name) => reading(Need::of(ResourceKind::Topic, name, SUB_OR_GET)),
             Self::ListTransactions(name) => Need::of(ResourceKind::Topic, name, Actions::GET),
             Self::ListTopics => Need::every(ResourceKind::Topic, Actions::LIST),
             Self::ListTopic(name) => topic(name, Actions::LIST),
@@ -142,6 +156,7 @@ impl<'r> Intent<'r> {
             Self::CreateGroup(name) => group(name, Actions::CREATE),
             Self::UpdateGroup(name) => group(name, Actions::UPDATE),
             Self::ConfigureGroup(name) => group(name, CREATE_OR_UPDATE),
+            Self::ReconfigureGroup(name) => Need { legacy: Actions::CREATE, ..group(name, Actions::UPDATE) },
             Self::DeleteGroup(name) => group(name, Actions::DELETE),
             Self::InspectGroup(name) => group(name, Actions::GET),
             Self::BrowseGroup(name) => group(name, SUB_OR_GET),
@@ -169,6 +184,10 @@ fn topic(name: &str, actions: Actions) -> Need<'_> {
 
 fn group(name: &str, actions: Actions) -> Need<'_> {
     Need::of(ResourceKind::Group, name, actions)
+}
+
+fn reading(need: Need<'_>) -> Need<'_> {
+    Need { of_all_subjects: need.kind == ResourceKind::Topic, ..need }
 }
 
 /// Any one of the actions on the topic suffices, even if rules deny the others.

@@ -4,6 +4,7 @@
 //! front. A request that only describes topics and consumer groups has no intent and is open to every user: nodes
 //! make such requests as steps of other operations, and the front authorizes what its client gets to see.
 
+use ledgermq_common::subjects::is_share_group;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::inspection::Kind;
 use ledgermq_proto::admin::query_messages_request::By;
@@ -31,7 +32,11 @@ pub(super) fn of(request: &GroupRequest) -> impl Iterator<Item = Intent<'_>> {
 
 /// The match is exhaustive, so a new request does not compile without an entry here.
 fn of_request(request: &GroupRequest) -> Option<Intent<'_>> {
-    let consume = |topic, group| Intent::Consume { topic, group };
+    // The fronts of other protocols authorize `Consume` for any name.
+    let consume = |topic, group| match is_share_group(group) {
+        true => Intent::ConsumeShare { topic, group },
+        false => Intent::Consume { topic, group },
+    };
     Some(match request {
         GroupRequest::Send(send) => Intent::Produce(send.topic.as_str()),
         // These have one intent for each topic.

@@ -29,9 +29,24 @@ fn write_rule(policy: PolicyKind, rule: &Rule) -> wire::AclEntry {
     }
 }
 
-/// For other nodes.
+/// For other nodes. A rule that is not [legacy](Rule::is_legacy) has its decision in capitals: the released messages
+/// cannot get another field, and older releases read it in any case.
 pub fn write_stored(user: &User) -> wire::StoredUser {
-    wire::StoredUser { user: Some(write(user)), sealed_password: user.secret.clone().into() }
+    let mut told = write(user);
+    for (entry, rule) in told.acl.iter_mut().zip(user.custom.iter().chain(&user.default)) {
+        if !rule.is_legacy {
+            entry.decision.make_ascii_uppercase();
+        }
+    }
+    wire::StoredUser { user: Some(told), sealed_password: user.secret.clone().into() }
+}
+
+/// For administrators. Unlike [`read_stored`], it passes on the rules of a newer release.
+pub fn without_marks(stored: wire::StoredUser) -> Option<wire::User> {
+    let mut user = stored.user?;
+    let rests = user.acl.iter_mut().filter_map(|entry| entry.decision.get_mut(1..));
+    rests.for_each(str::make_ascii_lowercase);
+    Some(user)
 }
 
 pub fn read_stored(stored: &wire::StoredUser) -> Result<User, Illegal> {
@@ -45,9 +60,11 @@ pub fn read_stored(stored: &wire::StoredUser) -> Result<User, Illegal> {
         default: Vec::new(),
     };
     for entry in &told.acl {
-        match read_rule(entry)? {
-            (PolicyKind::Custom, rule) => user.custom.push(rule),
-            (PolicyKind::Default, rule) => user.default.push(rule),
+        let (policy, mut rule) = read_rule(entry)?;
+        rule.is_legacy = entry.decision == rule.decision();
+        match policy {
+            PolicyKind::Custom => user.custom.push(rule),
+            PolicyKind::Default => user.default.push(rule),
         }
     }
     Ok(user)
@@ -60,6 +77,7 @@ pub fn read_rule(entry: &wire::AclEntry) -> Result<(PolicyKind, Rule), Illegal> 
         actions: Actions::parse(entry.actions.iter().map(String::as_str))?,
         sources: sources.collect::<Result<_, _>>()?,
         allows: parse_decision(&entry.decision)?,
+        is_legacy: false,
     };
     Ok((read_policy(&entry.policy_type)?, rule))
 }
@@ -90,9 +108,12 @@ mod tests {
             status: UserStatus::Disabled,
             secret: vec![1, 2],
             custom: Vec::new(),
-            default: vec![rule],
+            default: vec![rule.clone()],
         };
         assert_eq!(write(&user).acl, std::slice::from_ref(&entry));
+        let user = User { custom: vec![Rule { is_legacy: true, ..rule }], ..user };
+        let of_older_leader = wire::StoredUser { user: Some(write(&user)), ..Default::default() };
+        assert!(read_stored(&of_older_leader).expect("legal").default[0].is_legacy);
         assert_eq!(read_stored(&write_stored(&user)), Ok(user));
         for spoilt in [
             wire::AclEntry { decision: String::new(), ..entry.clone() },

@@ -78,6 +78,12 @@ async fn execute(
     call: Call,
     fields: Fields,
 ) -> Result<Response, Problem> {
+    // Protobuf cannot tell it from one that is not given.
+    if fields.get("password").is_some_and(|password| password == "") {
+        let why =
+            "password is empty; it must have 6 to 256 characters, and an update without the field keeps it";
+        return Err(Problem::of(Code::BadRequest, why));
+    }
     let mut fields = match route.nested_field() {
         Some(field) => Fields::from_iter([(field.to_owned(), Value::Object(fields))]),
         None => fields,

@@ -93,7 +93,7 @@ routes! {
         "Changes the password, type or status of a user.";
     DELETE "/v1/users/{user=username}" change_user as delete_user in delete: "Deletes a user.";
     PATCH "/v1/users/{user=username}/acl" change_user as set_acl in set_acl:
-        "Adds ACL rules. Each replaces the user's rule for the same resource.";
+        "Adds ACL rules. Each replaces the user's rule for the same resource, but a Deny rule only if it names all of that rule's actions and addresses.";
     DELETE "/v1/users/{user=username}/acl" change_user as delete_acl in delete_acl:
         "Deletes ACL rules. Without `resources`, all rules of the policy are deleted.";
     GET "/v1/users/{user=username}/acl/test" test_acl;

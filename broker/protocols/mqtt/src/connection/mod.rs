@@ -256,6 +256,7 @@ impl Connection {
 
     fn handle(&mut self, packet: Packet) -> Result<(), Problem> {
         self.deliveries.is_unreported |= std::mem::take(&mut self.is_gap_untold);
+        self.link.count_unauthenticated();
         match packet {
             Packet::Publish(publish) => self.requests.publish(publish)?,
             Packet::PubRel(ack) => self.requests.release(ack.packet_id),

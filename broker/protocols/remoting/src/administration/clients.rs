@@ -192,6 +192,10 @@ pub async fn consume_directly(
     ask(&admin, group, asked, request, record).await
 }
 
+/// The fields of 307 and 309 that a consumer reads. Others may be credentials of the administrator.
+const FORWARDED: [&str; 7] =
+    ["consumerGroup", "clientId", "jstackEnable", "msgId", "topic", "topicSysFlag", "groupSysFlag"];
+
 async fn ask(
     admin: &Cluster,
     group: &GroupName,
@@ -199,7 +203,8 @@ async fn ask(
     request: &Frame,
     body: Bytes,
 ) -> Result<Frame, Refusal> {
-    let fields = request.ext.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let fields = request.ext.iter().filter(|(name, _)| FORWARDED.contains(name));
+    let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut question = wire::AskClientRequest {
         group: group.to_string(),
         client_id: asked.client_id.clone(),

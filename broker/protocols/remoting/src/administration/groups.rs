@@ -63,19 +63,16 @@ pub async fn set(
         Refusal::new(response::MESSAGE_ILLEGAL, remark)
     })?;
     let options = options_of(&asked)?;
-    if let Some(backoff) = asked.group_retry_policy.as_ref().and_then(backoff_of) {
-        let name = asked.group_name.clone();
-        let set = wire::SetConsumerGroupRequest { name, backoff: Some(backoff), ..Default::default() };
-        for group in front.edge().router().cluster(context).await?.groups.keys() {
-            operate(front, group, context, Operation::SetConsumerGroup(set.clone())).await?;
-        }
-    }
     let set = wire::SetConsumerGroupRequest {
         name: asked.group_name.clone(),
         max_attempts: retries.saturating_add(1),
         fifo: asked.consume_message_orderly,
+        backoff: asked.group_retry_policy.as_ref().and_then(backoff_of),
         ..Default::default()
     };
+    if admin.authorize_settings(&set).await? && changes(front, group, context, &set.name, &options).await? {
+        admin.authorize(Intent::ReconfigureGroup(&set.name))?;
+    }
     admin.set_consumer_group(set).await?;
     let consumer_group = members::group_name(&asked.group_name)?;
     front
@@ -84,6 +81,28 @@ pub async fn set(
         .set_group_options(group, context, SetGroupOptions { consumer_group, options })
         .await?;
     Ok(request.answer(response::SUCCESS))
+}
+
+/// Whether these options change a consumer group. A tool creates one by the same request to each broker group, so those
+/// that another broker group has may replace the default.
+async fn changes(
+    front: &Front,
+    group: &GroupName,
+    context: &CallContext,
+    name: &str,
+    wanted: &GroupOptions,
+) -> Result<bool, Refusal> {
+    let mut present = BTreeMap::new();
+    for of in front.edge().router().cluster(context).await?.groups.keys() {
+        let options =
+            front.edge().consumer().group_options(of, &context.by_this_node(), name).await?.remove(name);
+        present.insert(of.clone(), options.unwrap_or_default());
+    }
+    Ok(match present.get(group) {
+        Some(own) if own.is_deleted => false,
+        Some(own) if *own != GroupOptions::default() => own != wanted,
+        _ => !present.values().any(|options| options == wanted),
+    })
 }
 
 /// `None` if the policy names no delays, which is what tools send unless the operator gives some.

@@ -283,6 +283,7 @@ pub async fn permit_record(
     let query = wire::QueryMessagesRequest { by, max: 1, ..wire::QueryMessagesRequest::default() };
     for message in page(front, group, &context.by_this_node(), query).await?.messages {
         guard.authorize(context, [Intent::Seek(&message.topic)])?;
+        guard.authorize_unless_denied(context, [Intent::Subscribe(&message.topic)])?;
         // The fields have the original id of a resent message, and an id that was not valid.
         if let Some(id) = id
             && id != message.message_id

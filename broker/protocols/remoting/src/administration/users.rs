@@ -58,6 +58,9 @@ async fn execute(admin: &Cluster, asked: &Frame) -> Result<Frame, Refusal> {
         }
         request::AUTH_CREATE_ACL | request::AUTH_UPDATE_ACL => {
             for set in checked_policies(AclInfo::read(&asked.body)?)? {
+                let set = ledgermq_admin::replacing_denies(set, |denies| {
+                    denies && asked.code == request::AUTH_UPDATE_ACL
+                });
                 admin.change_user(subject, Change::SetAcl(set)).await?;
             }
         }

@@ -5,7 +5,7 @@ use std::process::Command;
 use ledgermq_broker::config::TlsModeSetting;
 use serde_json::json;
 
-use super::{ADMINISTRATOR, Http, enforce_access, has_tool, items, start_with, text};
+use super::{ADMINISTRATOR, Http, enforce_access, has_tool, items, start_with, text, texts};
 use crate::support::eventually;
 
 const SHOP: (&str, &str) = ("shop", "shop-secret");
@@ -193,4 +193,62 @@ fn both_versions_of_http_work_with_and_without_tls_as_the_mode_says() {
             );
         }
     }
+}
+
+#[test]
+fn a_deny_of_mqtt_names_holds_for_the_topics_that_store_them() {
+    let cluster = start_with(1, enforce_access);
+    let http = Http::of(&cluster.nodes[0]);
+    let (admin, shop) = (http.as_user(ADMINISTRATOR), http.as_user(SHOP));
+    until_status(200, || admin.request("PUT", "/v1/users/shop", json!({ "password": SHOP.1 }).to_string()));
+    admin.create_topic("orders", "NORMAL");
+    allow(&admin, "*", &["Pub", "Sub", "Get"], &[]);
+    let deny = json!({ "resource": "Mqtt:+/secret", "actions": ["Pub", "Sub"], "decision": "Deny" });
+    admin.request("PATCH", "/v1/users/shop/acl", json!({ "entries": [deny] }).to_string()).ok();
+    let send = |query: &str| shop.post(&format!("{SEND}?{query}"), "body");
+    let receive = |group: &str| shop.post(&format!("/v1/topics/orders/groups/{group}/receive"), "");
+    until_status(200, || send("tag=secret"));
+    receive("g").ok();
+
+    admin.request("PUT", "/v1/mqtt/bindings/orders", "").ok();
+    until_status(403, || receive("g"));
+    // The name of a shared subscription's consumer group.
+    receive("mqtt-g-0123456789abcdef").problem(403, "UNAUTHORIZED", "orders, which can store MQTT");
+    shop.get("/v1/topics/orders/events").problem(403, "UNAUTHORIZED", "on Topic:orders");
+    let reason = admin.get("/v1/users/shop/acl/test?action=Sub&resource=Topic:orders").ok()["reason"].clone();
+    assert!(text(&reason).contains("Mqtt:+/secret Pub,Sub Deny"), "{reason}");
+    for query in ["tag=secret", "property.mqtt_topic=orders/secret"] {
+        send(query).problem(403, "UNAUTHORIZED", "Pub on Mqtt:orders/secret");
+    }
+    let batch = json!({ "messages": [{ "topic": "orders", "body": "a", "tag": "secret" }] });
+    shop.post("/v1/batch", batch.to_string()).problem(403, "UNAUTHORIZED", "Pub on Mqtt:orders/secret");
+    send("tag=open").ok();
+    for tag in ["open", "secret"] {
+        admin.send("orders", &format!("tag={tag}&property.mqtt_retain=true"), "body");
+    }
+    let retained =
+        |client: &Http| texts(&items(&client.get("/v1/mqtt/retained").ok()["messages"]), "subject");
+    assert_eq!(retained(&admin), ["orders/open", "orders/secret"]);
+    assert_eq!(retained(&shop), ["orders/open"]);
+
+    admin.request("DELETE", "/v1/mqtt/bindings/orders", "").ok();
+    until_status(200, || receive("g"));
+}
+
+#[test]
+fn an_empty_password_is_rejected_and_a_recall_in_the_console_is_audited() {
+    let cluster = start_with(1, enforce_access);
+    let admin = Http::of(&cluster.nodes[0]).as_user(ADMINISTRATOR);
+    until_status(200, || admin.get("/v1/users"));
+    let rotation = json!({ "password": "", "user_status": "enable" }).to_string();
+    admin.request("PATCH", "/v1/users/admin", rotation).problem(400, "BAD_REQUEST", "password is empty");
+
+    admin.create_topic("reminders", "DELAY");
+    let handle = admin.send("reminders", "delay=1h", "body")["recall_handle"].clone();
+    let form = admin.with("Content-Type", "application/x-www-form-urlencoded");
+    form.post("/recall", format!("topic=reminders&handle={}", text(&handle)));
+    let event = admin.get("/v1/audit").ok()["records"][0]["deed"].clone();
+    let what = text(&event["what"]);
+    assert!(what.starts_with("recall message") && what.contains(text(&handle)), "{event}");
+    assert_eq!(event["by"], ADMINISTRATOR.0);
 }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ledgermq_broker::config::AccessMode;
 use ledgermq_kafka::*;
-use ledgermq_records::Codec;
+use ledgermq_records::{BatchBuilder, Codec};
 use ring::{digest, hmac, pbkdf2};
 use serde_json::{Value, json};
 
@@ -172,14 +172,41 @@ fn every_request_is_authorized_by_the_present_rules_of_its_user() {
 fn a_node_that_does_not_enforce_access_serves_clients_with_and_without_sasl() {
     for cluster in [start(1, 1), start_with_users(AccessMode::Permissive)] {
         let node = &cluster.nodes[0];
+        let has_users = node.config.access.mode != AccessMode::Disabled;
         for mut client in [Client::of(node), plain(node, ("shop", "wrong-secret")).expect("any password")] {
             client.create("orders");
+            let before = metric(node, "ledgermq_access_refused_total", "");
             client.append("orders", 0, &batch(&["value"], Codec::None));
+            assert_eq!(metric(node, "ledgermq_access_refused_total", "") > before, has_users);
         }
-        let has_users = node.config.access.mode != AccessMode::Disabled;
         let offered = handshake(&mut Client::of(node), 1, "SCRAM-SHA-256");
         assert_eq!(offered.error_code == ErrorCode::NONE, has_users, "{offered:?}");
     }
+}
+
+#[test]
+fn a_deny_of_mqtt_names_holds_for_the_records_of_a_bound_topic() {
+    let cluster = start_with_users(AccessMode::Enforcing);
+    let node = &cluster.nodes[0];
+    plain(node, ADMINISTRATOR).expect("the administrator").create("orders");
+    admin(node, "PUT", "/v1/mqtt/bindings/orders", &Value::Null);
+    let entries = json!([
+        { "resource": "Topic:orders", "actions": ["Pub", "Sub"], "decision": "Allow" },
+        { "resource": "Mqtt:orders/secret", "actions": ["Pub", "Sub"], "decision": "Deny" },
+    ]);
+    admin(node, "PATCH", "/v1/users/shop/acl", &json!({ "entries": entries }));
+    let mut shop = plain(node, SHOP).expect("the user");
+    let mut produce = |names: [&str; 2]| {
+        let mut records = BatchBuilder::with_capacity(0);
+        for (delta, name) in (0..).zip(names) {
+            records.push(delta, 1, None, Some(b"value"), [("mqtt_topic", Some(name.as_bytes()))].into_iter());
+        }
+        shop.produce("orders", 0, &records.finish(Codec::Snappy).0).error_code
+    };
+    eventually("Pub", || (produce(["orders/open"; 2]) == ErrorCode::NONE).then_some(()));
+    let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    assert_eq!(produce(["orders/open", "orders/secret"]), denied);
+    assert_eq!(shop.fetch(&fetch_request("orders", &[(0, 0)], 0)).remove(0).error_code, denied);
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn an_administrator_lists_and_deletes_sessions_and_retained_messages() {
     assert_eq!(texts(&call("GET", "retained")["messages"], "subject"), ["state/lamp"]);
 }
 
-fn start_with_fleet() -> Cluster {
+fn start_with_fleet(mode: AccessMode) -> Cluster {
     let cluster = start_with(1, |config| {
         open_ports(config);
         let file = |extension: &str, text: &str| {
@@ -66,7 +66,7 @@ fn start_with_fleet() -> Cluster {
         let key_file = file("key", "a key of more than thirty-two characters");
         let first = file("first", &format!("{}:{}", ADMINISTRATOR.0, ADMINISTRATOR.1));
         (config.access.key_file, config.access.first_administrator_file) = (key_file, first);
-        config.access.mode = AccessMode::Enforcing;
+        config.access.mode = mode;
     });
     let node = &cluster.nodes[0];
     admin(node, "PUT", "/v1/users/fleet", &json!({ "password": FLEET.1 }));
@@ -80,7 +80,7 @@ fn start_with_fleet() -> Cluster {
 
 #[test]
 fn a_connection_ends_with_its_credential_and_its_session_keeps_its_position() {
-    let cluster = start_with_fleet();
+    let cluster = start_with_fleet(AccessMode::Enforcing);
     let node = &cluster.nodes[0];
     let mut service = Mqtt::connect(node, &as_user(transient("service"), ADMINISTRATOR));
     service.subscribe("plant/7/state", Qos::AtMostOnce);
@@ -118,7 +118,7 @@ fn a_connection_ends_with_its_credential_and_its_session_keeps_its_position() {
 
 #[test]
 fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
-    let cluster = start_with_fleet();
+    let cluster = start_with_fleet(AccessMode::Enforcing);
     let node = &cluster.nodes[0];
     let mut device = eventually("the user and its rules", || {
         let (mut device, ack) = Mqtt::try_connect(node, &as_user(persistent("7"), FLEET));
@@ -159,6 +159,32 @@ fn a_device_uses_only_the_names_that_the_rules_of_its_user_allow() {
 
     admin(node, "DELETE", "/v1/users/fleet", &Value::Null);
     assert_eq!(device.closed_with(), Reason::NOT_AUTHORIZED);
+}
+
+#[test]
+fn a_permissive_node_counts_a_device_without_a_user_for_as_long_as_it_is_connected() {
+    let cluster = start_with_fleet(AccessMode::Permissive);
+    let node = &cluster.nodes[0];
+    let counted = || metric(node, "ledgermq_access_refused_total", "");
+    for (connect, is_counted) in [(transient("7"), true), (as_user(transient("8"), FLEET), false)] {
+        let mut device = Mqtt::connect(node, &connect);
+        let before = counted();
+        device.send(Packet::PingReq);
+        assert_eq!(device.next(), Some(Packet::PingResp));
+        assert_eq!(counted() > before, is_counted);
+    }
+}
+
+#[test]
+fn a_shared_subscription_works_beside_a_deny_of_other_names_in_its_topic() {
+    let cluster = start_with_fleet(AccessMode::Enforcing);
+    let node = &cluster.nodes[0];
+    let entry = json!({ "resource": "*", "actions": ["Sub"], "decision": "Allow" });
+    admin(node, "PATCH", "/v1/users/fleet/acl", &json!({ "entries": [entry] }));
+    let mut worker = Mqtt::connect(node, &as_user(transient("worker"), FLEET));
+    worker.subscribe("$share/workers/jobs/#", Qos::AtLeastOnce);
+    Mqtt::connect(node, &as_user(transient("service"), ADMINISTRATOR)).publish("jobs/7", ["job"]);
+    assert_eq!(worker.receive(), "job");
 }
 
 #[test]

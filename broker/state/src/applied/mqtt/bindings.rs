@@ -77,7 +77,11 @@ impl BindTopic {
 }
 
 impl Applied {
-    pub(in crate::applied) fn bind_topic(&mut self, command: &BindTopic) -> DeviceAnswer {
+    pub(in crate::applied) fn bind_topic(
+        &mut self,
+        command: &BindTopic,
+        effects: &mut Effects,
+    ) -> DeviceAnswer {
         match command.applied_to(&self.devices.bindings, self.scalars.now) {
             None => DeviceAnswer::Changed(false),
             Some(after) if after.streams().count().max(after.topics.len()) > STREAMS_MAX => {
@@ -92,6 +96,7 @@ impl Applied {
                     {
                         after.closed.extend(self.closed(default, &command.topic));
                     }
+                    self.note_binding_change(effects);
                 }
                 self.set_bindings(after)
             }
@@ -109,6 +114,7 @@ impl Applied {
         };
         after.closed.extend(self.closed(&binding, &command.topic));
         let answer = self.set_bindings(after);
+        self.note_binding_change(effects);
         if answer != DeviceAnswer::Full && self.keeps_device_backlogs() {
             self.move_shares_to_default(&command.topic, effects)?;
         }

@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ledgermq_access::Users;
+use ledgermq_common::names::excerpt;
 
-use super::{Guard, Known};
+use super::{AccessMode, Guard, Known};
 use crate::request::{Asker, CallContext};
 
 /// The lowest valid [`Asker::users_at`] of the enabled users whose credentials have changed since this node started.
@@ -26,6 +27,10 @@ impl Known {
         limits.collect()
     }
 
+    fn has_revoked(&self, asker: &Asker) -> bool {
+        !self.users.is_enabled(&asker.user) || self.is_outdated(asker)
+    }
+
     pub(super) fn is_outdated(&self, asker: &Asker) -> bool {
         self.valid_from.get(&asker.user).is_some_and(|from| asker.users_at < *from)
     }
@@ -35,10 +40,23 @@ impl Guard {
     /// Whether a connection must end, because its user was disabled or deleted, or has another password.
     pub fn has_revoked(&self, context: &CallContext) -> bool {
         let Some(asker) = context.asker.as_ref().filter(|_| !self.lets_everybody_in()) else { return false };
-        self.known
-            .borrow()
-            .as_ref()
-            .is_some_and(|known| !known.users.is_enabled(&asker.user) || known.is_outdated(asker))
+        self.known.borrow().as_ref().is_some_and(|known| known.has_revoked(asker))
+    }
+
+    /// For each request on a connection that has authenticated once: a permissive node counts and logs it if an
+    /// enforcing one would not keep the connection.
+    pub fn count_unauthenticated(&self, context: &CallContext) {
+        if self.mode != AccessMode::Permissive {
+            return;
+        }
+        let why = match (self.known.borrow().as_ref(), &context.asker) {
+            (Some(_), None) => "the connection has no user, or its password was wrong".to_owned(),
+            (Some(known), Some(asker)) if known.has_revoked(asker) => {
+                format!("the credential of user {} is no longer valid", excerpt(&asker.user))
+            }
+            _ => return,
+        };
+        self.refusals.note(&why, context.peer.map(|peer| peer.ip()), self.mode);
     }
 
     /// Returns when [`Self::has_revoked`] holds.

@@ -47,7 +47,7 @@ impl Guard {
     ) -> Result<(), Refused> {
         let from = context.peer.map(|peer| peer.ip());
         for topic in topics {
-            self.authorize(context, [Intent::Consume { topic, group: consumer_group }])?;
+            self.authorize(context, [Intent::ConsumeShare { topic, group: consumer_group }])?;
             let known = self.known.borrow().clone();
             let Some((known, asker)) = known.zip(context.asker.as_ref()) else { continue };
             let mut needs = Intent::Subscribe(topic).needs();
