@@ -84,6 +84,7 @@ async fn leadership_is_moved_between_nodes_of_both_releases_through_either() -> 
     let mut bed = Bed::prepare(|plan| {
         released::unpack(plan)?;
         plan.binaries = [of_old, another_old].map(|member| (member, old.clone())).into();
+        plan.tolerate_pauses();
         Ok(())
     })
     .await?;
