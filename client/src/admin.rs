@@ -330,8 +330,10 @@ impl Admin {
         pub fn delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse, "delete quota";
         /// Returns all quota rules with their current usage.
         pub fn list_quotas(ListQuotasRequest) -> ListQuotasResponse, "list quotas";
-        /// Returns a page of the audit log, newest first.
+        /// Returns a page of the changes in the audit log that did not fail, newest first.
         pub fn list_audit(ListAuditRequest) -> ListAuditResponse, "list audit";
+        /// Returns a page of the audit log's events, each as one line of JSON.
+        pub fn list_audit_events(ListAuditEventsRequest) -> AuditEventPage, "list audit events";
     }
 
     /// Returns the status of the node that responds within `within`. Use a client with one access point to

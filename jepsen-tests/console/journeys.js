@@ -17,7 +17,7 @@ const PAGES = [
   "messages", "messages?topic=orders", "message?topic=orders&id=marked&group=billing", "tail?topic=orders",
   "transactions", "transactions?view=conflicts", "timers", "dead-letters", "dead-letters?group=billing",
   "mqtt", "mqtt?view=retained", "mqtt?view=bindings",
-  "users", "user?name=viewer", "quotas", "audit",
+  "users", "user?name=viewer", "quotas", "audit", "audit?kind=all",
 ];
 const ACTION_PAGES = ["send?topic=orders", "reset?group=billing&topic=orders&to=end", "members?group=GROUP", "drain?node=1"];
 
@@ -274,6 +274,7 @@ const journeys = {
     await shows(page, "No message is scheduled");
     await visit(page, `${brokers[0]}message?topic=payments&id=half`, "Committed by an administrator");
     await visit(page, `${brokers[0]}audit`, "end transaction");
+    await visit(page, `${brokers[0]}audit?kind=inspection`, "Topic:payments");
   },
 
   async "administer quotas, users and replicas"(page) {

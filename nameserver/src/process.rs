@@ -200,6 +200,7 @@ impl Nameserver {
 
     /// Ends long polls and telemetry streams, says GOAWAY, and waits for the requests in progress.
     pub async fn shutdown(mut self) {
+        self.edge.metadata().report_all_activity().await;
         self.leaving.cancel();
         self.edge.router().stop();
         let clients = join(&mut self.clients, &mut self.remoting);

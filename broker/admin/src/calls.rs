@@ -21,7 +21,8 @@ use crate::{
 
 /// Invokes `$consumer!` with one row for each unary call that clients make:
 /// `method(Request) -> Response { ... }`. The methods of the service and [`CALLS`] are generated
-/// from this table. The braces are private to this crate: whether the call is audited, and its implementation.
+/// from this table. The braces are private to this crate: whether the call is `plain`, `audited`, or an audited `repair`
+/// that works without the home group, and its implementation.
 #[macro_export]
 macro_rules! admin_calls {
     ($consumer:ident) => { $consumer! {
@@ -100,23 +101,24 @@ macro_rules! admin_calls {
         list_users(ListUsersRequest) -> ListUsersResponse { plain users::list }
         test_acl(TestAclRequest) -> TestAclResponse { plain users::test }
         list_audit(ListAuditRequest) -> ListAuditResponse { plain audit::list }
+        list_audit_events(ListAuditEventsRequest) -> AuditEventPage { plain audit::list_events }
 
         cluster_status(ClusterStatusRequest) -> ClusterStatusResponse { plain nodes::cluster_status }
         transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse
-            { audited on_node!(transfer_leadership) }
-        upgrade_group(UpgradeGroupRequest) -> UpgradeGroupResponse { audited on_node!(upgrade_group) }
-        rejoin_replica(RejoinReplicaRequest) -> RejoinReplicaResponse { audited on_node!(rejoin_replica) }
-        change_members(ChangeMembersRequest) -> MembersPlan { audited on_node!(change_members) }
+            { repair on_node!(transfer_leadership) }
+        upgrade_group(UpgradeGroupRequest) -> UpgradeGroupResponse { repair on_node!(upgrade_group) }
+        rejoin_replica(RejoinReplicaRequest) -> RejoinReplicaResponse { repair on_node!(rejoin_replica) }
+        change_members(ChangeMembersRequest) -> MembersPlan { repair on_node!(change_members) }
         plan_members(ChangeMembersRequest) -> MembersPlan { plain nodes::plan_members }
         add_group(AddGroupRequest) -> AddGroupResponse { audited nodes::add_group }
         remove_group(RemoveGroupRequest) -> GroupRemoval { audited nodes::removal::remove }
         show_group_removal(ShowGroupRemovalRequest) -> GroupRemoval { plain nodes::removal::show }
         create_cut(CreateCutRequest) -> Cut { plain cuts::create }
-        drain_node(DrainNodeRequest) -> DrainNodeResponse { audited on_node!(drain, DrainAction::Set) }
+        drain_node(DrainNodeRequest) -> DrainNodeResponse { repair on_node!(drain, DrainAction::Set) }
         show_drain(DrainNodeRequest) -> DrainNodeResponse { plain on_node!(drain, DrainAction::Show) }
         list_producers(ListProducersRequest) -> ListProducersResponse { plain nodes::list_producers }
         list_producer_page(ListProducerPageRequest) -> ProducerPage { plain nodes::list_producer_page }
-        ask_client(AskClientRequest) -> AskClientResponse { plain on_node!(ask_client) }
+        ask_client(AskClientRequest) -> AskClientResponse { audited on_node!(ask_client) }
     }};
 }
 
@@ -141,7 +143,7 @@ macro_rules! methods {
                 Box::pin(async move {
                     self.authorize(context, &mut request)?;
                     let cluster = &self.cluster(context);
-                    methods!(@$kind $method, cluster, request, $execute)
+                    methods!(@$kind self, $method, cluster, request, $execute)
                 })
             }
         )*}
@@ -157,18 +159,19 @@ macro_rules! methods {
         Call {
             name: stringify!($method),
             path: codec::admin::$method().path,
-            is_audited: matches!(stringify!($kind).as_bytes(), b"audited"),
+            is_audited: !matches!(stringify!($kind).as_bytes(), b"plain"),
             decode: |encoded| decode(encoded, |admin, context, request| {
                 Box::pin(async move { admin.$method(context, request).await.map($encode) })
             }),
         }
     };
-    (@plain $method:ident, $cluster:ident, $request:ident, $execute:expr) => {
+    (@plain $admin:ident, $method:ident, $cluster:ident, $request:ident, $execute:expr) => {
         $execute($cluster, $request).await
     };
-    (@audited $method:ident, $cluster:ident, $request:ident, $execute:expr) => {{
+    (@$kind:ident $admin:ident, $method:ident, $cluster:ident, $request:ident, $execute:expr) => {{
         let event = audit::event(stringify!($method), &$request);
-        audit::record($cluster, event, Box::pin($execute($cluster, $request))).await
+        let recorder = $admin.recorder($cluster, stringify!($kind) == "repair");
+        recorder.record(event, Box::pin($execute($cluster, $request))).await
     }};
 }
 
@@ -183,9 +186,7 @@ impl AdminService {
     ) -> Result<BackupStream> {
         self.authorize(context, &mut request)?;
         let (cluster, event) = (self.cluster(context), audit::event("read_backup", &request));
-        let stream = cluster.node()?.read_backup(context, request).await?;
-        audit::append(&cluster, event).await;
-        Ok(stream)
+        self.recorder(&cluster, true).record_read(event, cluster.node()?.read_backup(context, request)).await
     }
 
     pub async fn node_status(

@@ -3,11 +3,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use ledgermq_access::AUDIT_TOPIC;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{ConsumerGroupName, FeatureLevel, GroupName, TopicName};
 use ledgermq_edge::Edge;
 use ledgermq_edge::metadata::directory::Draft;
-use ledgermq_edge::policy::users::Intent;
+use ledgermq_edge::policy::users::{Intent, read_only_audit_topic};
 use ledgermq_edge::request::topology::{ClusterView, home_of};
 use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, Refused};
 use ledgermq_proto::admin as wire;
@@ -110,7 +111,12 @@ impl Cluster {
 
     /// Begins to plan an operation on a topic.
     pub(crate) async fn draft<'a>(&'a self, topic: &'a TopicName) -> Result<Draft<'a>> {
-        Ok(self.edge.metadata().draft_topic(&self.context, topic).await?)
+        let draft = self.edge.metadata().draft_topic(&self.context, topic).await?;
+        // A writable topic of this name is one that a client created under an older release.
+        if topic.as_str() == AUDIT_TOPIC && !draft.described.values().any(|part| part.config.may_write()) {
+            return Err(read_only_audit_topic().into());
+        }
+        Ok(draft)
     }
 
     /// Begins to plan an operation on a consumer group.
@@ -178,6 +184,7 @@ macro_rules! outcomes {
 
 outcomes! {
     Audit(wire::ListAuditResponse),
+    AuditEvents(wire::AuditEventPage),
     ConsumerGroup(wire::ConsumerGroup),
     ConsumerGroupDeleted(wire::DeleteConsumerGroupResponse),
     ConsumerGroups(wire::ListConsumerGroupsResponse),

@@ -1,7 +1,7 @@
 //! The admin service of the whole cluster, for every protocol (ADR 0050).
 //!
 //! ```text
-//! front (authenticates) ─► AdminService: authorize ─► execute ─► append the audit event
+//! front (authenticates) ─► AdminService: authorize ─► execute, between two audit events
 //!                                                        ├► Edge ─► the leaders of the broker groups
 //!                                                        └► Node ─► replicas, membership, connected clients
 //! ```
@@ -11,7 +11,7 @@
 //! * Each call of `ledgermq.admin.v1.Admin` is a method of [`AdminService`] with the same name and messages.
 //! * A command that a protocol defines itself, with its own permissions and several steps, runs inside
 //!   [`AdminService::query`] or [`AdminService::change`]. Only `change` hands out the steps that modify topics
-//!   and consumer groups, and it writes one audit event for the command.
+//!   and consumer groups, and it records the command in the audit log.
 //!
 //! Every step carries the principal, so leaders authorize it again and the edge applies Deny rules to its result.
 //!
@@ -40,13 +40,17 @@ mod topics;
 mod transactions;
 mod users;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use ledgermq_common::audit::AuditEvent;
 use ledgermq_edge::Edge;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::CallContext;
 
+pub use self::audit::Failed;
+use self::audit::{Journal, Recorder};
 pub use self::cluster::{Change, Cluster};
 pub use self::cuts::{CUT_PAUSE_MAX, Cutter};
 pub use self::error::{Error, ErrorKind, Result};
@@ -64,16 +68,33 @@ pub use self::users::replacing_denies;
 pub struct AdminService {
     edge: Edge,
     node: Option<Arc<dyn Node>>,
+    journal: Option<Arc<Journal>>,
 }
 
 impl AdminService {
     pub fn new(edge: Edge, node: Arc<dyn Node>) -> Self {
-        Self { edge, node: Some(node) }
+        Self { edge, node: Some(node), journal: None }
     }
 
     /// For a name server, which hosts no replica. Calls that need a [`Node`] fail as unsupported.
     pub fn without_node(edge: Edge) -> Self {
-        Self { edge, node: None }
+        Self { edge, node: None, journal: None }
+    }
+
+    /// Keeps audit events in this directory while the audit log is unavailable.
+    #[must_use]
+    pub fn with_audit_journal(self, directory: PathBuf) -> Self {
+        Self { journal: Some(Journal::new(directory)), ..self }
+    }
+
+    /// The task that moves the events of the journal to the audit log.
+    pub fn forward_audit_journal(&self) -> BoxFuture<'static, ()> {
+        let (edge, journal) = (self.edge.clone(), self.journal.clone());
+        Box::pin(async move {
+            if let Some(journal) = journal {
+                journal.keep_forwarding(&edge).await;
+            }
+        })
     }
 
     pub fn edge(&self) -> &Edge {
@@ -86,7 +107,11 @@ impl AdminService {
         if !context.internal {
             request.clear_node_fields();
         }
-        Ok(self.edge.guard().authorize(context, [request.intent()])?)
+        Ok(self.edge.guard().authorize_call(
+            context,
+            request.name().trim_end_matches("Request"),
+            request.intent(),
+        )?)
     }
 
     /// Whether this node would allow the caller to do this. It counts no rejection, so a user interface may call it
@@ -106,9 +131,9 @@ impl AdminService {
         Ok(self.cluster(context))
     }
 
-    /// Authorizes a protocol's own command as [`query`](Self::query) does, and runs its steps. If they succeed,
-    /// `event` is appended to the audit log with the settings of its resource that changed.
-    pub async fn change<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+    /// Authorizes a protocol's own command as [`query`](Self::query) does, and runs its steps. The audit log gets
+    /// `event` before them, and again with their outcome and the settings of its resource that changed.
+    pub async fn change<T, E: Failed, F: Future<Output = Result<T, E>>>(
         &self,
         context: &CallContext,
         intents: &[Intent<'_>],
@@ -116,7 +141,7 @@ impl AdminService {
         steps: impl FnOnce(Change) -> F,
     ) -> Result<T, E> {
         let cluster = self.query(context, intents)?;
-        audit::record(&cluster, event, Box::pin(steps(Change(cluster.clone())))).await
+        self.recorder(&cluster, false).record(event, Box::pin(steps(Change(cluster.clone())))).await
     }
 
     /// Completes the addition of a broker group. For the nodes themselves: it authorizes nothing.
@@ -126,6 +151,10 @@ impl AdminService {
         group: &ledgermq_common::GroupName,
     ) -> Result<()> {
         Box::pin(group_settings::finish_joining(&self.cluster(context), group)).await
+    }
+
+    fn recorder<'a>(&'a self, cluster: &'a Cluster, is_repair: bool) -> Recorder<'a> {
+        Recorder { cluster, journal: self.journal.as_ref(), is_repair }
     }
 
     fn cluster(&self, context: &CallContext) -> Cluster {

@@ -10,6 +10,9 @@ use ledgermq_proto::admin::query_messages_request::By;
 pub trait AdminRequest: Send + Sync {
     fn intent(&self) -> Intent<'_>;
 
+    /// The name of its message type.
+    fn name(&self) -> &'static str;
+
     /// Whether nodes send this request in their own name. It says nothing about the caller: only the connection
     /// does.
     fn is_between_nodes(&self) -> bool {
@@ -27,6 +30,10 @@ macro_rules! permissions {
                 use Intent::*;
                 let $it = self;
                 $intent
+            }
+
+            fn name(&self) -> &'static str {
+                stringify!($request)
             }
 
             $(fn is_between_nodes(&self) -> bool {
@@ -138,4 +145,5 @@ permissions! {
     ListUsersRequest: |_| InspectCluster;
     TestAclRequest: |_| InspectCluster;
     ListAuditRequest: |_| InspectCluster;
+    ListAuditEventsRequest: |_| InspectCluster;
 }

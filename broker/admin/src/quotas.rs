@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ledgermq_common::audit::{AuditEvent, Fields};
 use ledgermq_common::quota::{InvalidQuota, QuotaKey, Scope};
 use ledgermq_common::{features, rocketmq_names};
 use ledgermq_edge::policy::quotas::wire::{read_key, read_limits, write};
@@ -9,7 +10,7 @@ use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
-use crate::audit::stored_event;
+use crate::audit::{record_failure, stored_event};
 use crate::names::topic_name;
 use crate::{Cluster, Error, Result, consumer_groups, lookup};
 
@@ -64,8 +65,11 @@ pub async fn list(cluster: &Cluster, request: wire::ListQuotasRequest) -> Result
 
 async fn change(cluster: &Cluster, quota: wire::Quota, delete: bool) -> Result<()> {
     let deed = Some(stored_event(cluster.context(), String::new()));
+    let action = if delete { "delete quota" } else { "set quota" };
+    let event = AuditEvent::new(action, &format!("Quota:{}", read_key(&quota)?), Fields::new());
     let change = wire::ChangeQuota { quota: Some(quota), delete, deed };
-    cluster.operate(&cluster.home()?, Operation::ChangeQuota(change)).await
+    record_failure(cluster, event, cluster.operate(&cluster.home()?, Operation::ChangeQuota(change)).await)
+        .await
 }
 
 fn checked_key(quota: &wire::Quota) -> Result<QuotaKey> {

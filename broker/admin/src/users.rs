@@ -14,6 +14,7 @@ use ledgermq_access::{
     Actions, Keys, Need, Pattern, Resource, ResourceKind, SubjectNeed, User, UserKind, UserStatus, Users,
     check_name, check_secret,
 };
+use ledgermq_common::audit::{AuditEvent, fields, json};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::DEFAULT_TOPIC;
 use ledgermq_edge::policy::users::wire::{read_rule, read_stored, without_marks, write};
@@ -22,7 +23,7 @@ use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_proto::admin::group_operation::Operation;
 use tokio::time::Instant;
 
-use crate::audit::stored_event;
+use crate::audit::{record_failure, stored_event};
 use crate::{Cluster, Error, ErrorKind, Result};
 
 /// A change returns once this node enforces it, or after this time.
@@ -81,6 +82,31 @@ pub async fn change(
 ) -> Result<wire::ChangeUserResponse> {
     check_name(&request.username)?;
     let (password, what) = validate(&mut request)?;
+    let event = attempt(&request, what, password.is_some());
+    record_failure(cluster, event, store(cluster, request, password, what).await).await
+}
+
+/// The event of a change that fails.
+fn attempt(request: &wire::ChangeUserRequest, what: &str, sets_password: bool) -> AuditEvent {
+    let rule = |of: &wire::AclEntry| json!({ "resource": of.resource, "actions": of.actions, "source_ips": of.source_ips, "decision": of.decision });
+    let parameters = match &request.change {
+        Some(Change::Create(of)) => json!({ "user_type": of.user_type }),
+        Some(Change::Update(of)) => {
+            json!({ "user_type": of.user_type, "user_status": of.user_status, "sets_password": sets_password })
+        }
+        Some(Change::SetAcl(of)) => json!({ "rules": Vec::from_iter(of.entries.iter().map(rule)) }),
+        Some(Change::DeleteAcl(of)) => json!({ "resources": of.resources }),
+        Some(Change::Delete(_)) | None => json!({}),
+    };
+    AuditEvent::new(&format!("{what} user"), &format!("User:{}", request.username), fields(parameters))
+}
+
+async fn store(
+    cluster: &Cluster,
+    mut request: wire::ChangeUserRequest,
+    password: Option<String>,
+    what: &str,
+) -> Result<wire::ChangeUserResponse> {
     let guard = cluster.edge().guard();
     request.sealed_password = Bytes::new();
     if let Some(password) = &password {

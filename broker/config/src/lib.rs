@@ -17,6 +17,7 @@
 //! | `[web]` | host names, proxies and origins of the HTTP API and the console |
 //! | `[access]` | whether they need a user |
 
+mod access;
 mod balancer;
 mod consumer_groups;
 mod failover;
@@ -36,6 +37,7 @@ use ledgermq_grpc::route::RouteEndpoints;
 use ledgermq_peers::{InvalidSetting, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};
 
+pub use self::access::AccessSection;
 pub use self::balancer::BalancerSection;
 pub use self::consumer_groups::ConsumerGroupsSection;
 pub use self::failover::FailoverSection;
@@ -58,8 +60,9 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 9] = [
+pub const SOURCES: [&str; 10] = [
     include_str!("lib.rs"),
+    access::SOURCE,
     balancer::SOURCE,
     consumer_groups::SOURCE,
     failover::SOURCE,
@@ -218,22 +221,6 @@ pub struct TlsSection {
     pub cert: String,
     /// PEM file of the private key.
     pub key: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AccessSection {
-    /// Authentication and authorization of clients and administrators. `disabled` checks nothing. `enforcing`
-    /// rejects unauthenticated and unauthorized requests. `permissive` allows those requests, but counts and
-    /// logs them.
-    pub mode: AccessMode,
-    /// File with the key that encrypts users' secrets, identical on all nodes. Generate a key with `openssl
-    /// rand -hex 32`. One key per line: the first encrypts, and any can decrypt. Store the file separately
-    /// from the data.
-    pub key_file: String,
-    /// File with the initial administrator as `NAME:SECRET`. The user is created if the cluster has no super
-    /// user. If empty, the environment variable `LEDGERMQ_FIRST_ADMINISTRATOR` is used, if set.
-    pub first_administrator_file: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -473,9 +460,7 @@ impl BrokerConfig {
             return refused("tls.cert", &self.tls.cert, "tls.cert and tls.key must be set together");
         }
         self.peer_tls.validate()?;
-        if self.access.mode != AccessMode::Disabled && self.access.key_file.is_empty() {
-            return refused("access.key_file", "", "must be set unless access.mode is disabled");
-        }
+        self.access.validate()?;
         if let Err(e) = self.route.endpoints.parse::<RouteEndpoints>() {
             return refused("route.endpoints", &self.route.endpoints, e.reason);
         }

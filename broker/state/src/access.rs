@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ledgermq_access::User;
 
-use super::applied::access::Audited;
 use super::machine::BrokerState;
 
 impl BrokerState {
@@ -21,12 +20,5 @@ impl BrokerState {
 
     pub fn user(&self, name: &str) -> Option<Arc<User>> {
         self.applied_state().access.user(name).cloned()
-    }
-
-    /// What administrators did, the newest first, from the one before `before`.
-    pub fn audited(&self, before: Option<u64>, max: usize) -> Vec<(u64, Arc<Audited>)> {
-        let applied = self.applied_state();
-        let deeds = applied.access.deeds.range(..before.unwrap_or(u64::MAX));
-        deeds.rev().take(max).map(|(number, audited)| (*number, Arc::clone(audited))).collect()
     }
 }

@@ -360,6 +360,8 @@ pub enum Refusal {
     TooManyUsers,
     #[error("the quota does not exist")]
     QuotaUnknown,
+    #[error("the audit log has changed since the events were numbered")]
+    AuditLogChanged,
     #[error(
         "the limit of {} quota rules is reached; delete some, or use a default rule",
         ledgermq_common::quota::QUOTAS_MAX

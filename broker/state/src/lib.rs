@@ -111,7 +111,7 @@ pub use answer::{
     TransactionEnd,
 };
 pub use applied::QueueRange;
-pub use applied::access::Audited;
+pub use applied::audit_log::Audited;
 pub use applied::catalog::{CATALOG_TOPICS_MAX, CatalogTopic};
 pub use applied::dead_letters::REDRIVE_CONSUMER_GROUP;
 pub use applied::directory::{OPEN_OPERATIONS_MAX, OpenOperation};

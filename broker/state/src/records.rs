@@ -238,6 +238,7 @@ records! {
     SessionRetention
     History HistoryEnds FollowedEpoch LastCut
     GroupList LastOperation OpenOperation FailedOperation FenceFloor Fence TopicStamp
+    AuditHead
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

@@ -159,6 +159,7 @@ impl BrokerState {
             let retention = self.topic_retention(topic, default_retention_ms);
             let by_time = (retention.retention_ms > 0)
                 .then(|| UnixMillis(now.get().saturating_sub(retention.retention_ms)));
+            let by_size = by_size.filter(|_| self.applied_state().expires_by_size(topic));
             let (stored_before, cause) = match (by_time, by_size) {
                 (None, None) => continue,
                 (Some(time), size) if size.is_none_or(|size| size <= time) => (time, ExpiryCause::Time),

@@ -9,6 +9,7 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::rocketmq::MessageType;
 use serde_json::{Value, json};
 
+use super::admin_audit::{self, AuditArgs};
 use super::admin_backup;
 use super::admin_clients::{self, ClientsArgs, WhoamiArgs};
 use super::admin_cluster::{self, ClusterCommand};
@@ -105,12 +106,8 @@ enum Area {
     /// Limit the rates of users, topics and consumer groups: set, delete, list.
     #[command(subcommand)]
     Quota(QuotaCommand),
-    /// Show the audit log of administrative operations, newest first.
-    Audit {
-        /// Maximum number of audit events.
-        #[arg(long, default_value_t = 100)]
-        max: u32,
-    },
+    /// Show the audit log, newest first; export it, or verify an export.
+    Audit(AuditArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -169,6 +166,13 @@ enum TopicType {
 }
 
 pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
+    if let Area::Audit(audit) = &arguments.area
+        && let Some(result) = audit.run_offline()
+    {
+        let (text, value) = result?;
+        output::line(if arguments.json { value.to_string() } else { text })?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let client = arguments.connection.connect().await?;
     let admin = client.admin();
     let (text, value) = match arguments.area {
@@ -189,7 +193,7 @@ pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
         Area::User(command) => admin_users::user(&admin, command, arguments.yes).await?,
         Area::Acl(command) => admin_users::acl(&admin, command).await?,
         Area::Quota(command) => admin_quotas::run(&admin, command).await?,
-        Area::Audit { max } => admin_users::audit(&admin, max).await?,
+        Area::Audit(arguments) => admin_audit::run(&admin, arguments).await?,
         Area::Dlq(command) => admin_dead_letters::run(&admin, command, arguments.json).await?,
         Area::Cluster(command) => admin_cluster::run(&admin, command, arguments.yes).await?,
         Area::Backup { to } => admin_backup::run(&admin, &to).await?,

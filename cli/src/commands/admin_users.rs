@@ -1,4 +1,4 @@
-//! `ledgermq admin user`, `admin acl` and `admin audit`: who may do what, and what administrators did. The words are
+//! `ledgermq admin user` and `admin acl`: who may do what. The words are
 //! those of `mqadmin createUser`, `createAcl` and their like.
 
 use std::path::{Path, PathBuf};
@@ -7,10 +7,7 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use ledgermq_admin::replacing_denies;
 use ledgermq_client::Admin;
-use ledgermq_common::audit::AuditEvent;
-use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::input;
-use ledgermq_common::times::date_of;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use serde_json::{Value, json};
@@ -230,44 +227,6 @@ pub async fn acl(admin: &Admin, command: AclCommand) -> anyhow::Result<(String, 
     }
 }
 
-/// The newest `max` first.
-pub async fn audit(admin: &Admin, max: u32) -> anyhow::Result<(String, Value)> {
-    let mut rows = table(&["when", "by", "from", "what"]);
-    let (mut shown, mut before, mut left) = (Vec::new(), 0, max);
-    while left > 0 {
-        let page = admin.list_audit(wire::ListAuditRequest { before, max: left }).await?;
-        left = left.saturating_sub(u32::try_from(page.records.len()).unwrap_or(u32::MAX));
-        for record in page.records {
-            let (at, deed) = (date_of(UnixMillis(record.at_ms)), record.deed.unwrap_or_default());
-            let stored = AuditEvent::parse(&deed.what);
-            let what = stored.as_ref().map_or_else(|| deed.what.clone(), ToString::to_string);
-            let user = record.after.as_ref().or(record.before.as_ref());
-            let event = stored.or_else(|| user.map(|user| user_event(&what, &user.username)));
-            let event = event.as_ref();
-            rows.add_row([&at, &deed.by, &deed.from, &what]);
-            shown.push(json!({
-                "number": record.number, "at_ms": record.at_ms,
-                "by": deed.by, "from": deed.from, "what": what,
-                "action": event.map(|event| &event.action), "resource": event.map(|event| &event.resource),
-                "parameters": event.map(|event| &event.parameters), "changes": event.map(|event| &event.changes),
-                "truncated": event.is_some_and(|event| event.truncated),
-                "before": record.before.as_ref().map(as_json), "after": record.after.as_ref().map(as_json),
-            }));
-        }
-        before = page.next;
-        if before == 0 {
-            break;
-        }
-    }
-    Ok((rows.to_string(), Value::Array(shown)))
-}
-
-/// The record of a change of a user has the user before and after it, and the text `create user NAME`.
-fn user_event(what: &str, username: &str) -> AuditEvent {
-    let action = what.strip_suffix(&format!(" {username}")).unwrap_or(what);
-    AuditEvent::new(action, &format!("User:{username}"), Default::default())
-}
-
 struct Password {
     text: String,
     /// Nobody else knows it.
@@ -343,7 +302,7 @@ fn acl_as_text(users: &[wire::User]) -> String {
     rows.to_string()
 }
 
-fn as_json(user: &wire::User) -> Value {
+pub fn as_json(user: &wire::User) -> Value {
     json!({
         "username": user.username, "user_type": user.user_type, "user_status": user.user_status,
         "acl": user.acl.iter().map(|entry| json!({

@@ -1,6 +1,7 @@
 //! The subcommands, one file each.
 
 mod admin;
+mod admin_audit;
 mod admin_backup;
 mod admin_clients;
 mod admin_cluster;

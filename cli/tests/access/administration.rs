@@ -132,6 +132,7 @@ pub const ROWS: &[Row] = rows! {
     list_users LOOK_AT_CLUSTER, ListUsersRequest {};
     test_acl LOOK_AT_CLUSTER, TestAclRequest { username: made(), resource: "Topic:a".to_owned(), action: "Pub".to_owned() };
     list_audit LOOK_AT_CLUSTER, ListAuditRequest {};
+    list_audit_events LOOK_AT_CLUSTER, ListAuditEventsRequest {};
 
     bind_device_topic CHANGE_CLUSTER, BindDeviceTopicRequest { topic: made() };
     unbind_device_topic CHANGE_CLUSTER, UnbindDeviceTopicRequest { topic: made() };

@@ -12,16 +12,16 @@ use tokio::net::TcpStream;
 use crate::cluster::{SECRET, Secured, Who};
 use crate::remoting::{BROKER, HEARTBEAT, ask, ask_on, connect, verdict};
 
-const ALICE: Who = Who { user: "alice", secret: SECRET };
+pub const ALICE: Who = Who { user: "alice", secret: SECRET };
 
 #[track_caller]
-fn is_rejected(cluster: &Secured, who: Who, line: &str, because: &str) {
+pub fn is_rejected(cluster: &Secured, who: Who, line: &str, because: &str) {
     let (is_good, told) = cluster.type_in(who, line);
     assert!(!is_good && told.contains(because), "{line}: {told}");
 }
 
 #[track_caller]
-fn succeeds(cluster: &Secured, who: Who, line: &str) -> String {
+pub fn succeeds(cluster: &Secured, who: Who, line: &str) -> String {
     let (is_good, told) = cluster.type_in(who, line);
     assert!(is_good, "{line}: {told}");
     told

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where its set-up fails")]
 
 mod administration;
+mod audit_log;
 mod cluster;
 mod config_check;
 mod deny_rules;
@@ -89,6 +90,7 @@ async fn every_call_is_for_those_who_may() {
     cluster.allow_alice(&[]).await;
     remoting::check_users(&cluster).await;
     check(&cluster, administration::ROWS).await;
+    audit_log::check_recorded(&cluster, administration::ROWS).await;
     // A nameserver judges by the same users.
     cluster.channel = cluster.channel_to(Member::Nameserver(1)).await;
     check(&cluster, messaging::ROWS).await;

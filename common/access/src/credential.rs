@@ -31,6 +31,14 @@ impl Credential<'_> {
             Self::Token(token) => &token.user,
         }
     }
+
+    pub const fn method(&self) -> &'static str {
+        match self {
+            Self::Signature(_) => "signature",
+            Self::Password(_) => "password",
+            Self::Token(_) => "token",
+        }
+    }
 }
 
 /// The message never quotes the credential.

@@ -59,7 +59,7 @@ pub use source::Source;
 pub use subject::SubjectNeed;
 pub use token::Token;
 pub use user::{PolicyKind, User, UserKind, UserStatus, check_name, check_secret};
-pub use users::{Denied, Judgement, Need, Users};
+pub use users::{AUDIT_TOPIC, Denied, Judgement, Need, Users};
 
 /// A text that is none of what it should be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -22,6 +22,9 @@ use crate::signature::{key_of, tag};
 use crate::subject::{Device, SubjectNeed};
 use crate::user::{PolicyKind, User, UserKind, UserStatus};
 
+/// The topic that holds the audit log. No wildcard allows anything on it, because most were set before it existed.
+pub const AUDIT_TOPIC: &str = "__ledgermq_audit";
+
 /// What a request takes: one of these actions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Need<'r> {
@@ -81,6 +84,8 @@ pub enum Judgement<'u> {
     SuperUser,
     Rule(PolicyKind, &'u Rule),
     NoRule,
+    /// No rule names the [`AUDIT_TOPIC`].
+    Reserved,
     Disabled,
     UnknownUser,
 }
@@ -90,13 +95,13 @@ impl Judgement<'_> {
         match self {
             Self::SuperUser => true,
             Self::Rule(_, rule) => rule.allows,
-            Self::NoRule | Self::Disabled | Self::UnknownUser => false,
+            Self::NoRule | Self::Reserved | Self::Disabled | Self::UnknownUser => false,
         }
     }
 
-    /// Whether a Deny rule decided, as opposed to no rule matching.
+    /// Whether a Deny rule decided, stated or implied, as opposed to no rule matching.
     pub const fn is_deny_rule(self) -> bool {
-        matches!(self, Self::Rule(_, rule) if !rule.allows)
+        matches!(self, Self::Reserved | Self::Rule(_, Rule { allows: false, .. }))
     }
 }
 
@@ -115,6 +120,9 @@ impl fmt::Display for Judgement<'_> {
                 Ok(())
             }
             Self::NoRule => f.write_str("no rule matches"),
+            Self::Reserved => {
+                f.write_str("only a rule with its exact name gives access to the audit log's topic")
+            }
             Self::Disabled => f.write_str("the user is disabled"),
             Self::UnknownUser => f.write_str("the user does not exist"),
         }
@@ -249,6 +257,10 @@ impl Users {
         own == other
     }
 
+    pub fn exists(&self, user: &str) -> bool {
+        self.known.contains_key(user)
+    }
+
     pub fn is_enabled(&self, user: &str) -> bool {
         self.known.get(user).is_some_and(|known| known.is_enabled)
     }
@@ -362,10 +374,14 @@ impl Users {
 impl Known {
     fn judge(&self, need: &Need<'_>, from: Option<IpAddr>) -> Judgement<'_> {
         let policies = [(PolicyKind::Custom, &self.custom), (PolicyKind::Default, &self.default)];
-        let mut decided = policies
-            .into_iter()
-            .filter_map(|(policy, rules)| Some(Judgement::Rule(policy, rules.first(need, from)?)));
-        decided.next().unwrap_or(Judgement::NoRule)
+        let is_reserved = need.kind == ResourceKind::Topic && need.name == Some(AUDIT_TOPIC);
+        let counts = |rule: &&Rule| {
+            !is_reserved || !rule.allows || matches!(rule.resource.pattern, Pattern::Literal(_))
+        };
+        let mut decided = policies.into_iter().filter_map(|(policy, rules)| {
+            Some(Judgement::Rule(policy, rules.first(need, from).filter(counts)?))
+        });
+        decided.next().unwrap_or(if is_reserved { Judgement::Reserved } else { Judgement::NoRule })
     }
 }
 

@@ -1,6 +1,6 @@
-//! Structured audit events.
+//! What an audit event says of a change. [`audit_log`](crate::audit_log) has the whole event.
 //!
-//! An event is stored in the text field that every release has: its action, a space, and one JSON object.
+//! In the outbox and in `ListAudit`, it is in the text field that every release has: its action, a space, and one JSON object.
 //!
 //! ```text
 //! update topic {"resource":"Topic:orders","parameters":{"name":"orders","queues":8},"changes":{"queues":{"before":4,"after":8}}}
@@ -72,15 +72,22 @@ impl AuditEvent {
     }
 
     /// The text that is stored, of at most [`EVENT_BYTES_MAX`].
-    pub fn encode(mut self) -> String {
-        let text = |event: &Self| format!("{} {}", event.action, json!(event));
-        if text(&self).len() > EVENT_BYTES_MAX {
+    pub fn encode(self) -> String {
+        self.bounded().text()
+    }
+
+    pub(crate) fn bounded(mut self) -> Self {
+        if self.text().len() > EVENT_BYTES_MAX {
             (self.parameters, self.truncated) = (Fields::new(), true);
         }
-        if text(&self).len() > EVENT_BYTES_MAX {
+        if self.text().len() > EVENT_BYTES_MAX {
             self.changes = None;
         }
-        text(&self)
+        self
+    }
+
+    fn text(&self) -> String {
+        format!("{} {}", self.action, json!(self))
     }
 
     pub fn parse(text: &str) -> Option<Self> {

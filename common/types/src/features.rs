@@ -76,6 +76,9 @@ pub const ACCESS: FeatureLevel = FeatureLevel::new(1);
 /// New ACL rules are not legacy ones, and binding a topic counts as a change of the users (`common/access/src/rule.rs`).
 pub const STRICT_RULES: FeatureLevel = FeatureLevel::new(4);
 
+/// The audit log is a topic with a hash chain (`broker/state/src/applied/audit_log.rs`).
+pub const AUDIT_LOG: FeatureLevel = FeatureLevel::new(4);
+
 /// Rosters, and broker groups that join a topic.
 pub const ROSTERS: FeatureLevel = FeatureLevel::new(1);
 

@@ -328,5 +328,6 @@ pub fn settings(node: usize, plan: &Plan) -> Settings {
         subscription_lapse: SUBSCRIPTION_LAPSE,
         entry_limits: ENTRY_LIMITS,
         auto_creation: ledgermq_broker::execution::AutoCreation::UNLIMITED,
+        audit_retention_ms: 0,
     }
 }

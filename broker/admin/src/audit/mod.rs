@@ -1,35 +1,93 @@
-//! The audit log, which the broker group that has the users stores. It is kept only while access control is on.
+//! Records administrative changes in the audit log (ADR 0087), while access control is on.
 //!
-//! The log entry that changes a user contains its event. Any other event is appended after the change, with the
-//! settings that differ between a read before it and a read after it.
+//! The log entry that changes a user or a quota contains its event. Any other change has two: its intent before it, and
+//! its outcome after it, with the settings that differ.
 //!
 //! | Failure | Result |
 //! |---|---|
-//! | the event cannot be appended | the change stands, and this node logs the event |
+//! | the intent cannot be appended | the change is rejected; a repair of replicas goes on with the [`Journal`] |
+//! | the outcome cannot be appended | it waits in the journal; a nameserver logs it |
+//! | the node or the request ends before the outcome | the leader records that the outcome is unknown |
 //! | the settings cannot be read in time | the event says so |
+//! | the feature level is below 4 | only a change that succeeded is recorded, after it |
 
+mod journal;
 mod parameters;
+mod settings;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_common::audit::{AuditEvent, Fields, Value, fields, json};
-use ledgermq_common::message::MessageType;
-use ledgermq_common::topic_config::{LITE_EXPIRATION, MESSAGE_TYPE, RETENTION_MS};
-use ledgermq_edge::request::CallContext;
+use ledgermq_common::audit::AuditEvent;
+use ledgermq_common::audit_log::{Event, Kind, Outcome};
+use ledgermq_common::features;
+use ledgermq_edge::request::{CallContext, Code};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
-use ledgermq_proto::admin::retry_policy::Backoff;
+use tokio::time::Instant;
 
-use crate::audit::parameters::{Audited, customised, exponential};
-use crate::names::topic_name;
-use crate::topics::{self, lite_topics, retention};
-use crate::{AdminRequest, Cluster, Result, consumer_groups, lookup};
+pub use self::journal::Journal;
+use self::journal::Slot;
+use self::parameters::Audited;
+use self::settings::settings;
+use crate::{AdminRequest, Cluster, Error, ErrorKind, Result};
 
 /// For appending an event, and for each read of the settings.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// After the deadline of a request, until its outcome is overdue.
+const OUTCOME_GRACE: Duration = Duration::from_secs(10);
+const REASON_CHARS_MAX: usize = 1_024;
 
-pub async fn list(cluster: &Cluster, request: wire::ListAuditRequest) -> Result<wire::ListAuditResponse> {
-    cluster.operate(&cluster.home()?, Operation::ListAudit(request)).await
+/// The error of an audited command.
+pub trait Failed: From<Error> {
+    fn reason(&self) -> &str;
+
+    /// Whether the change may have been made, or may yet be.
+    fn is_uncertain(&self) -> bool;
+}
+
+impl Failed for Error {
+    fn reason(&self) -> &str {
+        &self.message
+    }
+
+    fn is_uncertain(&self) -> bool {
+        matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Aborted)
+    }
+}
+
+/// Where the events of one change go.
+#[derive(Clone, Copy)]
+pub struct Recorder<'a> {
+    pub cluster: &'a Cluster,
+    pub journal: Option<&'a Arc<Journal>>,
+    /// The change may be what brings the home group back.
+    pub is_repair: bool,
+}
+
+enum Announced {
+    Intent { number: u64, change_id: Option<u64> },
+    InJournal(Slot),
+    BelowLevel,
+}
+
+/// Returns a page that is empty only at the end.
+pub async fn list(cluster: &Cluster, mut request: wire::ListAuditRequest) -> Result<wire::ListAuditResponse> {
+    loop {
+        let page: wire::ListAuditResponse =
+            cluster.operate(&cluster.home()?, Operation::ListAudit(request)).await?;
+        if !page.records.is_empty() || page.next == 0 {
+            return Ok(page);
+        }
+        request.before = page.next;
+    }
+}
+
+pub async fn list_events(
+    cluster: &Cluster,
+    request: wire::ListAuditEventsRequest,
+) -> Result<wire::AuditEventPage> {
+    cluster.operate(&cluster.home()?, Operation::ListAuditEvents(request)).await
 }
 
 /// The event of a call, without its changes.
@@ -37,27 +95,145 @@ pub fn event(method: &str, request: &(impl AdminRequest + Audited)) -> AuditEven
     AuditEvent::new(&method.replace('_', " "), &request.intent().resource(), request.parameters())
 }
 
-/// Runs `change`, and appends `event` if it succeeds.
-pub async fn record<T, E>(
-    cluster: &Cluster,
-    event: AuditEvent,
-    change: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    if !is_audited(cluster) {
-        return change.await;
+impl Recorder<'_> {
+    /// Runs `change` between its intent and its outcome.
+    pub async fn record<T, E: Failed>(
+        self,
+        details: AuditEvent,
+        change: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        if !is_audited(self.cluster) {
+            return change.await;
+        }
+        let announced = Box::pin(self.announce(&details)).await?;
+        let before = Box::pin(settings(self.cluster, &details.resource)).await;
+        let (result, failure) = with_failure(change.await);
+        let after = Box::pin(settings(self.cluster, &details.resource)).await;
+        let event = outcome(self.cluster, details.with_changes(before, after), failure);
+        Box::pin(self.conclude(announced, event)).await;
+        result
     }
-    let before = settings(cluster, &event.resource).await;
-    let response = change.await?;
-    let after = settings(cluster, &event.resource).await;
-    append(cluster, event.with_changes(before, after)).await;
-    Ok(response)
+
+    /// Like [`Self::record`], for a command that changes no setting.
+    pub async fn record_read<T>(
+        self,
+        details: AuditEvent,
+        read: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        if !is_audited(self.cluster) {
+            return read.await;
+        }
+        let announced = self.announce(&details).await?;
+        let (result, failure) = with_failure(read.await);
+        self.conclude(announced, outcome(self.cluster, details, failure)).await;
+        result
+    }
+
+    async fn announce(self, details: &AuditEvent) -> Result<Announced> {
+        let (context, edge) = (self.cluster.context(), self.cluster.edge());
+        let change_id = Some(rand::random::<u64>() >> 11);
+        let intent = Event { change_id, ..event_of(context, Kind::Intent, details.clone()) };
+        let outcome_within_ms = (context.remaining() + OUTCOME_GRACE).as_millis() as u64;
+        let request = wire::AppendAuditEvents { events: vec![intent.to_line()], outcome_within_ms };
+        let soon = Instant::now() + TIMEOUT.min(context.remaining() / 2);
+        let mut appended = edge.metadata().append_audit_events(soon, request.clone()).await;
+        if appended.is_err() {
+            let (router, home) = (edge.router(), self.cluster.home()?);
+            // Below the level of users, no member has reported its level.
+            if !router.all_know(context, &home, features::AUDIT_LOG).await?
+                && router.leaders().feature_level(&home) >= features::ACCESS
+            {
+                return Ok(Announced::BelowLevel);
+            }
+            if let Some(journal) = self.journal.filter(|_| self.is_repair) {
+                let at_ms = edge.router().now().get();
+                let slot = journal.slot(at_ms);
+                let unknown = Event { at_ms, kind: Kind::Change, outcome: Some(Outcome::Unknown), ..intent };
+                slot.write(&unknown).await.map_err(|error| {
+                    Error::internal(format!(
+                        "nothing was changed, because neither the audit log nor this broker's audit journal can be \
+                         written: {error}; send the command to another broker"
+                    ))
+                })?;
+                return Ok(Announced::InJournal(slot));
+            }
+            appended = edge.metadata().append_audit_events(context.deadline, request).await;
+        }
+        let number = appended.map_err(|refused| {
+            let is_busy = refused.code == Code::TooManyRequests;
+            let why =
+                format!("nothing was changed, because the audit log cannot be written: {}", refused.message);
+            if is_busy { Error::overloaded(why) } else { Error::deadline_exceeded(why) }
+        })?;
+        Ok(number.map_or(Announced::BelowLevel, |number| Announced::Intent { number, change_id }))
+    }
+
+    async fn conclude(self, announced: Announced, mut event: Event) {
+        let at_ms = self.cluster.edge().router().now().get();
+        let slot = match announced {
+            Announced::BelowLevel => return note(self.cluster, &event).await,
+            Announced::InJournal(slot) => Some(slot),
+            Announced::Intent { number, change_id } => {
+                (event.intent, event.change_id) = (Some(number), change_id);
+                if append(self.cluster, &event).await {
+                    return;
+                }
+                self.journal.map(|journal| journal.slot(at_ms))
+            }
+        };
+        event.at_ms = at_ms;
+        let written = match slot {
+            Some(slot) => slot.write(&event).await.map_err(|error| error.to_string()),
+            None => Err("the home group did not respond".to_owned()),
+        };
+        if let Err(why) = written {
+            tracing::warn!(event = event.to_line(), why, "failed to append an audit event");
+        }
+    }
 }
 
-pub async fn append(cluster: &Cluster, event: AuditEvent) {
-    if !is_audited(cluster) {
+/// For a change whose log entry contains its event: records that it failed.
+pub async fn record_failure<T>(cluster: &Cluster, details: AuditEvent, result: Result<T>) -> Result<T> {
+    let (result, failure) = with_failure(result);
+    if is_audited(cluster) && failure.as_ref().is_some_and(|(outcome, _)| *outcome == Outcome::Failure) {
+        let event = outcome(cluster, details, failure);
+        if !append(cluster, &event).await {
+            tracing::warn!(event = event.to_line(), "failed to append an audit event");
+        }
+    }
+    result
+}
+
+fn with_failure<T, E: Failed>(result: Result<T, E>) -> (Result<T, E>, Option<(Outcome, String)>) {
+    let failure = result.as_ref().err().map(|error| {
+        let outcome = if error.is_uncertain() { Outcome::Unknown } else { Outcome::Failure };
+        (outcome, error.reason().chars().take(REASON_CHARS_MAX).collect())
+    });
+    (result, failure)
+}
+
+fn outcome(cluster: &Cluster, details: AuditEvent, failure: Option<(Outcome, String)>) -> Event {
+    let (outcome, reason) = failure.unwrap_or((Outcome::Success, String::new()));
+    Event { outcome: Some(outcome), reason, ..event_of(cluster.context(), Kind::Change, details) }
+}
+
+fn event_of(context: &CallContext, kind: Kind, details: AuditEvent) -> Event {
+    let wire::Deed { by, from, .. } = stored_event(context, String::new());
+    Event { by, from, ..Event::new(kind, details) }
+}
+
+/// Returns whether the leader responded.
+async fn append(cluster: &Cluster, event: &Event) -> bool {
+    let request = wire::AppendAuditEvents { events: vec![event.to_line()], ..Default::default() };
+    cluster.edge().metadata().append_audit_events(Instant::now() + TIMEOUT, request).await.is_ok()
+}
+
+/// Below feature level 4.
+async fn note(cluster: &Cluster, event: &Event) {
+    if event.outcome != Some(Outcome::Success) {
         return;
     }
-    let stored = stored_event(cluster.context(), event.encode());
+    let stored = stored_event(cluster.context(), event.details().encode());
     let node = with_own_deadline(cluster);
     let appended = async { node.operate::<bool>(&node.home()?, Operation::NoteDeed(stored.clone())).await };
     let why = match appended.await {
@@ -71,11 +247,8 @@ pub async fn append(cluster: &Cluster, event: AuditEvent) {
 
 /// An event with its principal and source address.
 pub fn stored_event(context: &CallContext, what: String) -> wire::Deed {
-    wire::Deed {
-        by: context.asker.as_ref().map(|principal| principal.user.to_string()).unwrap_or_default(),
-        from: context.peer.map(|peer| peer.ip().to_string()).unwrap_or_default(),
-        what,
-    }
+    let (by, from) = context.origin();
+    wire::Deed { by: by.to_owned(), from: from.map(|from| from.to_string()).unwrap_or_default(), what }
 }
 
 /// A request that another node relays was audited there, with its principal.
@@ -85,103 +258,4 @@ fn is_audited(cluster: &Cluster) -> bool {
 
 fn with_own_deadline(cluster: &Cluster) -> Cluster {
     cluster.with_context(CallContext::internal(TIMEOUT))
-}
-
-/// `None` if they could not be read in time.
-async fn settings(cluster: &Cluster, resource: &str) -> Option<Fields> {
-    let node = &with_own_deadline(cluster);
-    match resource.split_once(':') {
-        Some(("Topic", name)) => of_topic(node, name).await.ok(),
-        Some(("Group", name)) => of_consumer_group(node, name).await.ok(),
-        _ => Some(of_cluster(node).await),
-    }
-}
-
-async fn of_topic(cluster: &Cluster, name: &str) -> Result<Fields> {
-    let described = lookup::describe(cluster, &topic_name(name)?).await?;
-    let Some(topic) = topics::merge(&described) else { return Ok(Fields::new()) };
-    let retention = retention::show(cluster, wire::ShowRetentionRequest { topic: name.to_owned() }).await?;
-    let mut settings = Fields::from([
-        setting("type", topic.message_type().as_str_name()),
-        setting("queues", topic.queues),
-        setting("groups", topic.groups),
-    ]);
-    settings.extend(retention.parts.first().map(|part| setting("retention_ms", part.retention_ms)));
-    for (group, topic) in &described {
-        // These three have released names in the audit.
-        let others = topic.config.with([MESSAGE_TYPE, RETENTION_MS, LITE_EXPIRATION].map(|of| of.to("")));
-        settings.extend(
-            others.values().into_iter().map(|(key, value)| setting(&format!("{key} in {group}"), value)),
-        );
-    }
-    if described.values().any(|topic| topic.message_type == MessageType::Lite) {
-        let request = wire::ShowLiteTopicsRequest { topic: name.to_owned(), from: None, max: 1 };
-        let shown = lite_topics::show(cluster, request).await?;
-        settings.extend([setting("expire_after_ms", shown.expire_after_ms)]);
-    }
-    Ok(settings)
-}
-
-async fn of_consumer_group(cluster: &Cluster, name: &str) -> Result<Fields> {
-    let request = wire::ShowConsumerGroupRequest { name: name.to_owned(), with_members: false };
-    let shown = match consumer_groups::show(cluster, request).await {
-        // Only a partition group, which has no settings, can have such a name.
-        Err(error) if error.kind == crate::ErrorKind::InvalidArgument => None,
-        shown => shown?.consumer_group,
-    };
-    let Some(group) = shown.filter(|group| group.exists) else { return Ok(Fields::new()) };
-    let retry = group.retry.unwrap_or_default();
-    let mut settings = Fields::from([
-        setting("fifo", group.fifo),
-        setting("pops", group.pops),
-        setting("max_attempts", retry.max_attempts),
-    ]);
-    settings.extend(retry.backoff.map(|backoff| match backoff {
-        Backoff::Exponential(of) => setting("backoff", exponential(&of)),
-        Backoff::Customised(of) => setting("backoff", customised(&of)),
-    }));
-    for broker_group in cluster.groups()? {
-        let mut options =
-            cluster.edge().consumer().group_options(&broker_group, cluster.context(), name).await?;
-        let Some(of) = options.remove(name) else { continue };
-        let switches = [
-            ("consume_disabled", of.consume_disabled),
-            ("broadcast_disabled", of.broadcast_disabled),
-            ("retries_disabled", of.retries_disabled),
-            ("notifications_disabled", of.notifications_disabled),
-        ];
-        let set = switches.into_iter().filter(|(_, is_set)| *is_set);
-        settings.extend(set.map(|(key, _)| setting(&format!("{key} in {broker_group}"), true)));
-    }
-    if let Some(of) = group.attributes {
-        settings.extend(fields(json!({
-            "priority_factor": of.priority_factor,
-            "lite_bind_topic": of.lite_bind_topic,
-            "lite_exclusive": of.lite_exclusive,
-            "lite_client_quota": of.lite_client_quota,
-            "lite_reset_offset_exclusive": of.lite_reset_offset_exclusive,
-            "lite_reset_offset_unsubscribe": of.lite_reset_offset_unsubscribe,
-        })));
-    }
-    Ok(settings)
-}
-
-async fn of_cluster(cluster: &Cluster) -> Fields {
-    let mut settings = Fields::new();
-    let Ok(node) = cluster.node() else { return settings };
-    for group in node.cluster_status().await.groups {
-        settings.extend([
-            setting(&format!("leader of {}", group.name), group.leader),
-            setting(&format!("feature level of {}", group.name), group.feature_level),
-        ]);
-        if !group.standby {
-            let members: Vec<u64> = group.replicas.iter().map(|replica| replica.node).collect();
-            settings.extend([setting(&format!("members of {}", group.name), members)]);
-        }
-    }
-    settings
-}
-
-fn setting(name: &str, value: impl Into<Value>) -> (String, Value) {
-    (name.to_owned(), value.into())
 }

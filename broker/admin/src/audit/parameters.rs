@@ -83,6 +83,7 @@ audited! {
         "change": it.change.as_ref().map(membership_change),
         "only_plan": given(it.only_plan),
     };
+    AskClientRequest: |it| { "group": it.group, "client_id": it.client_id, "code": it.code };
     ReadBackupRequest: |it| { "group": it.group, "after_index": it.after.map(|mark| mark.index) };
 }
 

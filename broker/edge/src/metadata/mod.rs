@@ -3,6 +3,7 @@
 //! [`directory`] changes topics and lists them. [`topics`] finds the broker groups of a topic, [`send_targets`] chooses
 //! among them, and [`catalog`] has their partition numbers; these three only cache the leaders' state.
 
+mod audit_log;
 pub mod catalog;
 mod creation;
 pub mod directory;

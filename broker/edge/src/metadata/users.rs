@@ -31,7 +31,7 @@ struct Pages {
 }
 
 impl Metadata {
-    /// Keeps this node's copy of the users, for as long as it runs.
+    /// Keeps this node's copy of the users, and reports their activity, for as long as it runs.
     pub fn follow_users(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let followed = async {
@@ -48,6 +48,7 @@ impl Metadata {
             };
             tokio::select! {
                 () = followed => {}
+                () = self.keep_reporting_activity() => {}
                 () = self.router.stopping().cancelled() => {}
             }
         })

@@ -135,6 +135,11 @@ impl CallContext {
         }
     }
 
+    /// The user, which is empty for an anonymous client, and the client's address.
+    pub fn origin(&self) -> (&str, Option<std::net::IpAddr>) {
+        (self.asker.as_ref().map_or("", |asker| &asker.user), self.peer.map(|peer| peer.ip()))
+    }
+
     /// For what a node does itself to carry out a request that was let in.
     pub fn by_this_node(&self) -> Self {
         Self { internal: true, ..self.clone() }

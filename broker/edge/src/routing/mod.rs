@@ -31,7 +31,7 @@ use self::forward::link::Links;
 use self::leaders::LeaderTable;
 use self::retries::GroupCaller;
 use crate::policy::admission::Admitted;
-use crate::policy::users::{Guard, deny_rules};
+use crate::policy::users::{Guard, deny_rules, inspections};
 use crate::request::topology::{ClusterView, Topology, home_of};
 use crate::request::{
     CallContext, CallFailed, Code, GroupRequest, GroupResponse, LocalGroups, Refused, answer_by,
@@ -105,6 +105,7 @@ impl Router {
         if let Err(refused) = authorized.and_then(|()| guard.authorize_request(context, request)) {
             return Ok(GroupResponse::Refused(refused));
         }
+        inspections::note(guard, context, request);
         let execution = Execution { admitted, ..self.shared.caller.execution(group, context, request) };
         let mut response =
             self.shared.caller.reach(&execution, answer_by(context), &AtomicBool::new(false)).await?;

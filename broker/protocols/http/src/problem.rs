@@ -166,6 +166,16 @@ impl From<CallFailed> for Problem {
     }
 }
 
+impl ledgermq_admin::Failed for Problem {
+    fn reason(&self) -> &str {
+        &self.detail
+    }
+
+    fn is_uncertain(&self) -> bool {
+        self.status.is_server_error()
+    }
+}
+
 impl From<ledgermq_admin::Error> for Problem {
     fn from(error: ledgermq_admin::Error) -> Self {
         let code = match error.kind {

@@ -55,6 +55,7 @@ pub(crate) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         MetadataResponseTopic {
             name: Some(topic.name.to_string()),
             topic_id: topic.id,
+            is_internal: topic.name.as_str() == ledgermq_access::AUDIT_TOPIC,
             partitions: topic.partitions().map(|partition| describe(&cluster, partition)).collect(),
             topic_authorized_operations: if wants_operations {
                 operations(call, topic.name.as_str())

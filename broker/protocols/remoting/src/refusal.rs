@@ -30,11 +30,13 @@ pub struct Refusal {
     pub remark: String,
     /// The retry delay, if a `pace` rule of a quota rejected a send.
     pub retry_after: Option<Duration>,
+    /// The request may have been executed.
+    pub is_uncertain: bool,
 }
 
 impl Refusal {
     pub fn new(code: i32, remark: impl Into<String>) -> Self {
-        Self { code, remark: remark.into(), retry_after: None }
+        Self { code, remark: remark.into(), retry_after: None, is_uncertain: false }
     }
 
     /// A request that this port does not answer.
@@ -128,7 +130,18 @@ impl From<Refused> for Refusal {
             _ => response::MESSAGE_ILLEGAL,
         };
         let retry_after = refused.throttled.filter(|by| by.is_paced).map(|by| by.retry_after);
-        Self { code, remark: refused.message, retry_after }
+        let is_uncertain = matches!(refused.code, Code::HaNotAvailable | Code::ProxyTimeout);
+        Self { code, remark: refused.message, retry_after, is_uncertain }
+    }
+}
+
+impl admin::Failed for Refusal {
+    fn reason(&self) -> &str {
+        &self.remark
+    }
+
+    fn is_uncertain(&self) -> bool {
+        self.is_uncertain
     }
 }
 

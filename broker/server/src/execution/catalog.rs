@@ -129,6 +129,7 @@ async fn create_part(hosted: &HostedGroup, create: &CreatePart) -> Result<(), En
     if hosted.state.topic(name.as_str()).is_some() {
         return Ok(());
     }
+    super::audit_log::check_new_topic(name.as_str())?;
     let mut config = topic_config::activated(hosted, create.settings.clone());
     if hosted.state.feature_level() >= features::PARTITION_RETENTION {
         config.extend([RETENTION_WEEK.to(true)]);

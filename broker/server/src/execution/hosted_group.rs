@@ -63,6 +63,8 @@ pub struct Settings {
     pub subscription_lapse: Duration,
     pub entry_limits: EntryLimits,
     pub auto_creation: AutoCreation,
+    /// 0: forever.
+    pub audit_retention_ms: u64,
 }
 
 /// What one entry takes at most, so that apply does not hold others up; the rest is for the next.
@@ -118,8 +120,9 @@ pub struct HostedGroup {
     pub(super) coordinator: Coordinator,
     pub(super) partition_groups: super::kafka::partition_groups::PartitionGroups,
     pub(super) usage: Usage,
-    /// Held from the check of a change of users until it is applied.
+    /// Held from the check of a change of users, or the numbering of audit events, until the entry is applied.
     pub(super) user_change: Arc<tokio::sync::Mutex<()>>,
+    pub(super) audit_submissions: super::audit_log::Submissions,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) settings: Settings,
     pub(super) quotas: Arc<Quotas>,
@@ -234,6 +237,7 @@ impl HostedGroup {
             partition_groups: Default::default(),
             usage: Usage::default(),
             user_change: Arc::default(),
+            audit_submissions: Default::default(),
             clock: parts.clock,
             settings: parts.settings,
             quotas: parts.quotas,
@@ -524,6 +528,7 @@ impl HostedGroup {
         name: &TopicName,
         settings: TopicSettings,
     ) -> Result<bool, Ended> {
+        super::audit_log::check_new_topic(name.as_str())?;
         self.check_name("topic", name.as_str(), name.feature_level())?;
         let create = CreateTopic { name: name.to_string(), settings };
         match self.propose(Command::CreateTopic(create).encode(self.now())).await? {
@@ -602,6 +607,7 @@ pub fn refused(refusal: Refusal, topic: &str) -> Refused {
         | Refusal::GenerationNotClosed
         | Refusal::GenerationEnded
         | Refusal::StepSuperseded
+        | Refusal::AuditLogChanged
         | Refusal::TooManyGenerations => Refused::new(Code::PreconditionFailed, refusal.to_string()),
         Refusal::TransactionUnknown | Refusal::TransactionOfOtherTopic => {
             Refused::new(Code::InvalidTransactionId, refusal.to_string())

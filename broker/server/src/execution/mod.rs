@@ -22,7 +22,7 @@
 //! | [`send_back`], [`new_groups`], [`group_options`] | SendBack; InitOffsets; SetGroupOptions, ListGroupOptions |
 //! | [`mqtt`] | Device: sessions of devices, their streams and retained messages |
 //! | [`cuts`] | the ends of all logs at one instant, for backups |
-//! | [`users`] | who the users are, and what administrators did |
+//! | [`users`], [`audit_log`] | who the users are, and what they did |
 //! | [`quotas`] | the quota rules, and the buckets that brokers share |
 //! | [`timers`] | Recall, and what is different about delayed messages; fires what is due |
 //! | [`retention`] | nobody's: expires messages, carries what is owed, releases the log |
@@ -38,6 +38,7 @@
 mod acknowledge;
 mod append_room;
 mod arrivals;
+mod audit_log;
 mod auto_creation;
 mod beside;
 mod catalog;
@@ -108,6 +109,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use audit_log::keep_audit_log;
 pub use auto_creation::AutoCreation;
 pub use beside::Beside;
 pub use check_back::check_transactions;
@@ -290,6 +292,7 @@ async fn carry_out(
     context: &CallContext,
     request: &GroupRequest,
 ) -> Result<GroupResponse, Ended> {
+    audit_log::check_request(hosted, request)?;
     match request {
         GroupRequest::Send(send) => produce::send(hosted, context, send).await,
         GroupRequest::Receive(receive) => receive::receive(hosted, context, receive).await,

@@ -30,6 +30,7 @@ use ledgermq_state::{
     ResetId, SetGroupAttributes, SetLiteTopic, SetPops, SetTopicRetention, TopicView, UpdateConsumerGroup,
 };
 
+use super::audit_log;
 use super::coordinator::{self, members};
 use super::dead_letters::{self, ReadLetter};
 use super::group_admin;
@@ -89,6 +90,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::ListUndrained(_)
         | Operation::Removal(_)
         | Operation::TraceMessage(_)
+        | Operation::ListAuditEvents(_)
         | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
@@ -114,6 +116,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::ResolveTransaction(_)
         | Operation::ChangeUser(_)
         | Operation::NoteDeed(_)
+        | Operation::AppendAuditEvents(_)
         | Operation::SetLiteTopic(_) => false,
     }
 }
@@ -237,8 +240,14 @@ pub async fn execute(
         Operation::ReadUsers(request) => Answered::Users(users::read(hosted, request).await?),
         Operation::ChangeUser(request) => Answered::UserChanged(users::change(hosted, guard, request).await?),
         Operation::Cut(step) => Answered::Cut(super::cuts::execute(hosted, step).await?),
-        Operation::NoteDeed(deed) => Answered::DeedNoted(users::note(hosted, deed).await?),
-        Operation::ListAudit(request) => Answered::Audit(users::audit(hosted, request)),
+        Operation::NoteDeed(deed) => Answered::DeedNoted(audit_log::note(hosted, deed).await?),
+        Operation::ListAudit(request) => Answered::Audit(audit_log::list_changes(hosted, request).await?),
+        Operation::AppendAuditEvents(events) => {
+            Answered::AuditAppended(audit_log::append(hosted, events).await?)
+        }
+        Operation::ListAuditEvents(request) => {
+            Answered::AuditEvents(audit_log::list_events(hosted, guard, request).await?)
+        }
     };
     Ok(GroupResponse::Operation(wire::GroupOperationResult { result: Some(result) }))
 }

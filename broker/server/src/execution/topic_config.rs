@@ -30,6 +30,7 @@ const KV_VALUE_BYTES_MAX: usize = u16::MAX as usize;
 
 /// `queue` is the queue that the producer chose.
 pub(super) fn check_send(topic: &TopicView, queue: Option<QueueId>) -> Result<(), Refused> {
+    super::audit_log::check_send(topic)?;
     let (name, read, write, perm) =
         (&topic.name, topic.read_queues(), topic.write_queues(), topic.config.perm());
     let why = match queue.map(QueueId::get) {

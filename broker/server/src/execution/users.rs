@@ -1,9 +1,8 @@
-//! Users and what administrators did, on the leader of their home ([`ledgermq_edge::policy::users`]).
+//! Users, on the leader of their home ([`ledgermq_edge::policy::users`]).
 //!
 //! | Bound | Value | Beyond it |
 //! |---|---|---|
 //! | users of a page | 1,000, and 2 MiB | the page ends, with its last name |
-//! | deeds of a page | 256 | the page ends, with its last number |
 //!
 //! All of it is made of commands that older releases do not know. Below [`features::ACCESS`] it is refused, with what
 //! to do about it.
@@ -15,11 +14,11 @@ use ledgermq_access::effect::{dropped_deny, may_administer};
 use ledgermq_access::{Change, Illegal, PolicyKind, Resource, User, UserKind, UserStatus};
 use ledgermq_common::features;
 use ledgermq_edge::policy::users::Guard;
-use ledgermq_edge::policy::users::wire::{read_policy, read_rule, write, write_stored};
+use ledgermq_edge::policy::users::wire::{read_policy, read_rule, write_stored};
 use ledgermq_edge::request::{Code, NotExecuted, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change as Asked;
-use ledgermq_state::{Answer, ChangeAccess, Command, Deed, NoteDeed};
+use ledgermq_state::{Answer, ChangeAccess, Command, Deed};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -29,7 +28,6 @@ use super::offsets::barrier;
 
 const USERS_PER_PAGE_MAX: usize = 1_000;
 const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
-const DEEDS_PER_PAGE_MAX: usize = 256;
 /// Between attempts to create the first administrator. No node is ready until it exists, so a leader retries soon.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -187,46 +185,9 @@ fn read_change(request: &wire::ChangeUserRequest) -> Result<Option<Change>, Ille
     }))
 }
 
-/// `false`: this broker group cannot remember it yet.
-pub async fn note(hosted: &HostedGroup, done: &wire::Deed) -> Result<bool, Ended> {
-    if hosted.state.feature_level() < features::ACCESS {
-        return Ok(false);
-    }
-    let command = NoteDeed { deed: deed(Some(done)) };
-    match hosted.propose(Command::NoteDeed(command).encode(hosted.now())).await? {
-        Answer::Noted => Ok(true),
-        other => Err(unexpected("NoteDeed", &other)),
-    }
-}
-
 fn deed(told: Option<&wire::Deed>) -> Deed {
     let wire::Deed { by, from, what } = told.cloned().unwrap_or_default();
     Deed { by, from, what }
-}
-
-pub fn audit(hosted: &HostedGroup, asked: &wire::ListAuditRequest) -> wire::ListAuditResponse {
-    let max = match asked.max as usize {
-        0 => DEEDS_PER_PAGE_MAX,
-        max => max.min(DEEDS_PER_PAGE_MAX),
-    };
-    let before = Some(asked.before).filter(|before| *before > 0);
-    let records = hosted.state.audited(before, max);
-    let next = match records.last() {
-        Some((number, _)) if records.len() == max => *number,
-        _ => 0,
-    };
-    let records = records.into_iter().map(|(number, audited)| wire::AuditRecord {
-        number,
-        at_ms: audited.at.get(),
-        deed: Some(wire::Deed {
-            by: audited.deed.by.clone(),
-            from: audited.deed.from.clone(),
-            what: audited.deed.what.clone(),
-        }),
-        before: audited.before.as_deref().map(write),
-        after: audited.after.as_deref().map(write),
-    });
-    wire::ListAuditResponse { records: records.collect(), next }
 }
 
 fn check_level(hosted: &HostedGroup) -> Result<(), Refused> {

@@ -361,6 +361,7 @@ fn records<'a>(command: &'a Command, payload_at: PhysicalOffset) -> Vec<Record<'
     match command {
         Command::AppendMessages(it) => it.messages.iter().map(stored).collect(),
         Command::AppendInOrder(it) => it.append.messages.iter().map(stored).collect(),
+        Command::AppendAudit(it) => it.append.messages.iter().map(stored).collect(),
         Command::AppendLite(it) => it.messages.iter().map(stored).collect(),
         Command::StoreBatch(it) => it.messages.iter().map(|(_, message)| stored(message)).collect(),
         Command::ConnectDevice(WithRecords { records, .. })

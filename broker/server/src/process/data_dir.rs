@@ -7,6 +7,7 @@
 //!   spare                      room for when the disk is full (`spare_room`); deleted and made again at any time
 //!   rosters                    the members of the groups, as last heard (`cluster_map`)
 //!   restoring/                 becomes groups/ when `ledgermq restore` has finished
+//!   audit-journal/             audit events that wait for the audit log
 //!   tls/                       the certificate made at first start
 //!   groups/<id>/log/           CommitLog, superblock, snapshots: ground state
 //!   groups/<id>/log.damaged/   a log that a repair replaced; later ones are log.damaged.2, .3 and so on
@@ -175,6 +176,10 @@ impl DataDir {
 
     pub fn root(&self) -> &Path {
         &self.root
+    }
+
+    pub fn audit_journal(&self) -> PathBuf {
+        self.root().join("audit-journal")
     }
 
     pub fn tls(&self) -> PathBuf {

@@ -171,6 +171,7 @@ pub async fn open(
             subscription_lapse: Duration::from_millis(config.topics.subscription_lapse_ms),
             entry_limits: EntryLimits::default(),
             auto_creation: config.into(),
+            audit_retention_ms: config.access.audit_retention_ms(),
         },
         metrics: Arc::clone(&shared.metrics),
         stopping: shared.stopping.clone(),

@@ -282,6 +282,8 @@ impl Broker {
         tasks.spawn(Arc::clone(&peer_tls).watch(CHECK_INTERVAL));
         let sampler = admin::Sampler::new(Arc::clone(&node));
         let admin = admin::service(edge.clone(), Arc::clone(&node), Arc::clone(&sampler));
+        let admin = admin.with_audit_journal(data_dir.audit_journal());
+        tasks.spawn(admin.forward_audit_journal());
         let kafka_address = addrs.kafka.map(|bound| config.advertised_kafka(bound)).unwrap_or_default();
         let identified = Arc::clone(&node);
         let same_cluster = SameCluster::new(move || identified.cluster_identity());
@@ -413,6 +415,7 @@ impl Broker {
     /// Hands leadership over, finishes or hands back what is in progress, and closes. Takes at
     /// most ten seconds.
     pub async fn shutdown(mut self) {
+        self.edge.metadata().report_all_activity().await;
         let leads = self.node.hosted_groups().any(|hosted| hosted.leads());
         let draining = &if leads { self.edge.router().draining_nodes(PROBE_TIME).await } else { Vec::new() };
         self.signals.leaving.send_replace(true);

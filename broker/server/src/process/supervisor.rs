@@ -136,6 +136,7 @@ impl Supervisor {
         tasks.spawn(crate::execution::follow_histories(weak(), self.edge.clone()));
         let cut_interval = Duration::from_millis(config.cluster.cut_interval_ms.into());
         tasks.spawn(crate::execution::keep_cuts(weak(), self.edge.clone(), cut_interval));
+        tasks.spawn(crate::execution::keep_audit_log(weak(), self.edge.clone()));
         tasks.spawn(bury_exhausted(weak()));
         tasks.spawn(fire_timers(weak()));
         tasks.spawn(keep_retention(weak()));

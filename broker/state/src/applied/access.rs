@@ -1,4 +1,4 @@
-//! Users with their rules, and what administrators did.
+//! Users with their rules.
 //!
 //! The whole cluster has them once, in the state of one broker group (`broker/edge/src/policy/users/mod.rs` says which); in all
 //! others this part stays empty.
@@ -7,32 +7,24 @@
 //! |---|---|---|
 //! | `AccessUser` | `a` 1, number u32 | name, type, status, sealed secret, rules of both policies |
 //! | `AccessChanged` | `a` 2 | log index of the last change: who knows it knows all users |
-//! | `Audited` | `a` 3, number u64 | log time, deed, and the user before and after where it was about one; without secrets |
 //!
 //! | Bound | Value | Beyond it |
 //! |---|---|---|
 //! | users | [`USERS_MAX`](ledgermq_common::limits::USERS_MAX) | refused |
-//! | deeds | [`DEEDS_MAX`], and [`DEEDS_BYTES_MAX`] | the oldest goes |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use ledgermq_access::{self as access, User};
-use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::features;
 use ledgermq_common::limits::USERS_MAX;
 
 use super::Applied;
 use super::apply::Effects;
+use super::audit_log::Audited;
 use crate::answer::{Answer, Refusal};
-use crate::command::wire::{FieldReader, MalformedField};
-use crate::command::{ChangeAccess, Deed, NoteDeed};
-use crate::encoded::Encoded;
+use crate::command::ChangeAccess;
 use crate::records::{Alone, RecordKey, alone, in_map};
-
-pub(crate) const DEEDS_MAX: usize = 10_000;
-pub(crate) const DEEDS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Access {
@@ -40,34 +32,6 @@ pub(crate) struct Access {
     names: BTreeMap<String, u32>,
     /// Log index of the last change; 0 before the first.
     pub(crate) changed: u64,
-    pub(crate) deeds: BTreeMap<u64, Arc<Audited>>,
-    /// Of all deeds as they are stored.
-    deeds_bytes: usize,
-}
-
-/// What an administrator did, as it is remembered.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Audited {
-    pub at: UnixMillis,
-    pub deed: Deed,
-    pub before: Option<Arc<User>>,
-    pub after: Option<Arc<User>>,
-}
-
-impl Encoded for Audited {
-    fn put(&self, out: &mut BytesMut) {
-        self.at.put(out);
-        self.deed.put(out);
-        for user in [&self.before, &self.after] {
-            Vec::from_iter(user.clone()).put(out);
-        }
-    }
-
-    fn read(reader: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let (at, deed) = (Encoded::read(reader, "at")?, Encoded::read(reader, "deed")?);
-        let mut user = |field| Vec::<Arc<User>>::read(reader, field).map(|mut users| users.pop());
-        Ok(Self { at, deed, before: user("before")?, after: user("after")? })
-    }
 }
 
 impl Access {
@@ -79,24 +43,10 @@ impl Access {
         self.names.insert(user.name.clone(), id);
         self.users.insert(id, user);
     }
-
-    fn load_deed(&mut self, number: u64, audited: Arc<Audited>) {
-        self.deeds_bytes += stored_bytes(&audited);
-        self.deeds.insert(number, audited);
-    }
-}
-
-fn stored_bytes(audited: &Audited) -> usize {
-    let mut stored = BytesMut::new();
-    audited.put(&mut stored);
-    stored.len()
 }
 
 in_map! { AccessUser: b"a\x01", u32 => Arc<User>, access.users, |applied, id, user| applied.access.load_user(id, user) }
 alone! { AccessChanged: b"a\x02", u64, access.changed }
-in_map! { Audited: b"a\x03", u64 => Arc<Audited>, access.deeds, |applied, number, audited| {
-    applied.access.load_deed(number, audited);
-} }
 
 impl Applied {
     pub(super) fn change_access(
@@ -141,24 +91,6 @@ impl Applied {
         self.access.changed = self.applying_index.get();
         self.dirty.insert(RecordKey::AccessChanged(Alone));
         effects.access = true;
-    }
-
-    pub(super) fn note_deed(&mut self, command: NoteDeed) -> Answer {
-        self.remember(Audited { at: self.scalars.now, deed: command.deed, before: None, after: None });
-        Answer::Noted
-    }
-
-    fn remember(&mut self, audited: Audited) {
-        let number = self.access.deeds.last_key_value().map_or(1, |(number, _)| number + 1);
-        self.access.load_deed(number, Arc::new(audited));
-        self.dirty.insert(RecordKey::Audited(number));
-        while self.access.deeds.len() > DEEDS_MAX
-            || (self.access.deeds_bytes > DEEDS_BYTES_MAX && self.access.deeds.len() > 1)
-        {
-            let Some((number, oldest)) = self.access.deeds.pop_first() else { break };
-            self.access.deeds_bytes -= stored_bytes(&oldest);
-            self.dirty.insert(RecordKey::Audited(number));
-        }
     }
 }
 

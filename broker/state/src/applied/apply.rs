@@ -224,6 +224,7 @@ impl Applied {
             Command::SetPops(command) => self.set_pops(command, effects),
             Command::ChangeAccess(command) => self.change_access(command, effects),
             Command::NoteDeed(command) => Ok(self.note_deed(command)),
+            Command::AppendAudit(command) => self.append_audit(command, payload_at, effects),
             Command::ConnectDevice(command) => Ok(Answer::Device(self.connect_device(command, effects))),
             Command::PublishFromDevice(command) => {
                 Ok(Answer::Device(self.publish_from_device(command, effects)))

@@ -8,6 +8,7 @@
 
 pub(crate) mod access;
 pub(crate) mod apply;
+pub(crate) mod audit_log;
 pub(crate) mod auto_created;
 mod batch;
 pub(crate) mod catalog;
@@ -176,6 +177,7 @@ pub(crate) struct Applied {
     pub(crate) filters: BTreeMap<(ConsumerGroupId, TopicId), Vec<String>>,
     pub(crate) members: Members,
     pub(crate) access: Access,
+    pub(crate) audit: audit_log::AuditLog,
     pub(crate) devices: mqtt::Devices,
     pub(crate) quotas: quotas::StoredQuotas,
     pub(crate) roster: Roster,

@@ -285,6 +285,7 @@ impl Applied {
         let is_over = retention.retention_ms > 0
             && stored_before.saturating_add_ms(retention.retention_ms) <= self.scalars.now;
         let is_spared = match cause {
+            _ if self.is_audit_topic(topic) => cause != ExpiryCause::Time,
             ExpiryCause::Time | ExpiryCause::Size => !self.topic_config(topic).deletes_by_age(),
             ExpiryCause::QueueSize(limit) => self.topic_config(topic).retention_bytes(true) != Some(limit),
             ExpiryCause::Request => false,

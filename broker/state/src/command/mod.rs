@@ -20,6 +20,7 @@
 
 mod access;
 mod append;
+mod audit_log;
 mod batch;
 mod catalog;
 mod dead_letter;
@@ -65,6 +66,7 @@ use ledgermq_common::{FeatureLevel, Newer, features};
 
 pub use access::{ChangeAccess, Deed, NoteDeed};
 pub use append::{AppendMessages, AppendedMessage, encode_append, encoded_append_bytes};
+pub use audit_log::{AppendAudit, AuditHead, encode_append_audit};
 pub use batch::{BatchTopic, StoreBatch, encode_batch, encoded_batch_bytes};
 pub use catalog::{CatalogChange, CatalogEntry, ChangeCatalog, CreateConfiguredTopic, TopicPart, TopicPlan};
 pub use dead_letter::{
@@ -329,6 +331,7 @@ commands! {
     197 KeepForSessions(KeepForSessions) since DEVICE_BACKLOGS,
     130 ChangeAccess(ChangeAccess) since ACCESS,
     131 NoteDeed(NoteDeed) since ACCESS,
+    132 AppendAudit(AppendAudit) since AUDIT_LOG,
     140 SetRoster(Roster) since ROSTERS,
     141 JoinTopic(JoinTopic) since ROSTERS,
     150 AutoCreateConsumerGroup(CreateConsumerGroup) since GROUP_EXPIRY,

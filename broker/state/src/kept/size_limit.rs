@@ -12,7 +12,7 @@ use crate::machine::BrokerState;
 use crate::retention::{QUEUES_PER_ENTRY_MAX, RetentionView};
 
 impl BrokerState {
-    /// The kept bytes of the topics whose messages never expire.
+    /// The kept bytes of the topics whose messages never expire by size.
     pub fn permanent_bytes(&self) -> u64 {
         self.counted_sections(false).iter().map(|(.., bytes)| bytes).sum()
     }
@@ -56,7 +56,7 @@ impl BrokerState {
         let is_selected = |&((topic, queue), section): &(QueueRef, &Section)| {
             let applied = self.applied_state();
             applied.range(topic, queue).is_some_and(|range| range.min < section.to)
-                && applied.topic_config(topic).deletes_by_age() == can_expire
+                && applied.expires_by_size(topic) == can_expire
         };
         let counted = |section: &Section| match section.origin < released_below {
             true => section.bytes(),

@@ -12,7 +12,7 @@
 //! leaves the head after `segment.ms`, after half of `max.compaction.lag.ms`, or when `segment.bytes` follow it.
 //!
 //! Queues are relocated when they alone pin old segments, and at most one byte is written for two that are released.
-//! That applies to compacted topics, and to those that keep messages at least twice as long as another topic or as the
+//! That applies to compacted topics, to the audit log, and to those that keep messages at least twice as long as another topic or as the
 //! broker's default. Lite, retry and dead-letter topics are never relocated.
 
 use std::collections::BTreeMap;
@@ -82,7 +82,8 @@ pub(super) struct Pinning {
 
 struct PlannedTopic {
     id: TopicId,
-    is_compacted: bool,
+    /// It is compacted or holds the audit log, so it may pin the log whatever its retention is.
+    is_lasting: bool,
     /// `None` if it is never relocated.
     retention_ms: Option<u64>,
 }
@@ -169,7 +170,7 @@ impl BrokerState {
         let Planning { default_retention_ms, segment_bytes, .. } = planning;
         let (topics, relocated_from_ms) = self.planned_topics(default_retention_ms);
         let is_movable = |topic: &PlannedTopic| {
-            topic.retention_ms.is_some_and(|ms| topic.is_compacted || ms >= relocated_from_ms)
+            topic.retention_ms.is_some_and(|ms| topic.is_lasting || ms >= relocated_from_ms)
         };
         let (end, applied) = (self.log_end(), self.applied_state());
         if applied.keeping.relocations.is_empty() && !topics.iter().any(is_movable) {
@@ -238,7 +239,8 @@ impl BrokerState {
         let (mut shortest, mut has_compacted) = (finite(default_retention_ms), false);
         let topics = self.select_topics(|applied, id, topic| {
             let retention_ms = finite(applied.retention_of(id, default_retention_ms).retention_ms);
-            shortest = shortest.into_iter().chain(retention_ms).min();
+            let is_audit = applied.is_audit_topic(id);
+            shortest = shortest.into_iter().chain(retention_ms.filter(|_| !is_audit)).min();
             let is_lite = topic.settings.message_type == MessageType::Lite;
             if !is_lite && topic.queues.iter().all(|range| range.min == range.max) {
                 return None;
@@ -248,7 +250,7 @@ impl BrokerState {
             let retention_ms = (!is_lite && !has_references).then_some(retention_ms.unwrap_or(u64::MAX - 1));
             let is_compacted = retention_ms.is_some() && applied.topic_config(id).is_compacted();
             has_compacted |= is_compacted;
-            Some(PlannedTopic { id, is_compacted, retention_ms })
+            Some(PlannedTopic { id, is_lasting: is_compacted || is_audit, retention_ms })
         });
         let without_shortest = u64::MAX - u64::from(has_compacted);
         (topics, shortest.map_or(without_shortest, |ms| ms.saturating_mul(2).min(u64::MAX - 1)))

@@ -71,7 +71,7 @@ impl BrokerState {
 
     /// Whether a longer log can expire anything.
     pub fn has_expiring_messages(&self) -> bool {
-        let expires = |topic| self.applied_state().topic_config(topic).deletes_by_age();
+        let expires = |topic| self.applied_state().expires_by_size(topic);
         self.topics_with_messages().into_iter().any(expires)
     }
 }

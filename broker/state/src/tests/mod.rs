@@ -2,6 +2,7 @@
 //! there into the state, as they would after commit.
 
 mod access;
+mod audit_log;
 mod auto_created;
 mod batch;
 mod batch_steps;

@@ -124,6 +124,11 @@ async fn exercise(
             (fewest, progressed_at) = (missing, context.now());
         }
     }
+    if has_users(&context.features) {
+        // An export verifies the chain that all the leaders, restores and recoveries of this run have left.
+        let export = operator.site.cluster.dir().join("audit.jsonl").display().to_string();
+        operator.site.admin(&["audit", "export", "--from", "1", "--to", &export]).await?;
+    }
     Ok(())
 }
 

@@ -165,6 +165,8 @@ fn filter_result(
         | Answered::UserChanged(_)
         | Answered::DeedNoted(_)
         | Answered::Cut(_)
+        | Answered::AuditAppended(_)
+        | Answered::AuditEvents(_)
         | Answered::Audit(_) => {}
     }
     Ok(())

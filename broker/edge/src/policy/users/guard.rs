@@ -10,23 +10,22 @@
 //! `ledgermq admin acl test`.
 
 mod device_topics;
+mod rejections;
 mod revocation;
 mod scram;
 mod subjects;
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use ledgermq_access::{Credential, Judgement, Keys, Need, Presented, ResourceKind, User, Users};
+use ledgermq_access::{AUDIT_TOPIC, Credential, Judgement, Keys, Need, Presented, ResourceKind, User, Users};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::DEFAULT_TOPIC;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::activity::Activity;
 use super::password_attempts::PasswordAttempts;
 use super::settings::AccessMode;
 use super::{Intent, needs};
@@ -34,11 +33,6 @@ use crate::request::{Asker, CallContext, Code, GroupRequest, Refused};
 
 const NOBODY: &str = "no user is named: configure the client with an access key and a secret key";
 const TOO_MANY_PASSWORDS: &str = "too many wrong passwords from this address; retry in a second";
-
-/// The same refusal is logged once in so long.
-const LOGGED_AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// Different ones within that time. What is beyond is counted.
-const LOGGED_MAX: usize = 1_024;
 
 /// Users that one message names.
 const NAMED_MAX: usize = 8;
@@ -49,7 +43,8 @@ pub struct Guard {
     mode: AccessMode,
     keys: Keys,
     known: watch::Sender<Option<Arc<Known>>>,
-    refusals: Refusals,
+    rejections: rejections::Rejections,
+    activity: Activity,
     password_attempts: PasswordAttempts,
     /// A leader enforces access while this node does not.
     is_enforced_by_leader: AtomicBool,
@@ -97,9 +92,8 @@ impl Guard {
         &self.keys
     }
 
-    /// Requests that were refused, or would have been.
-    pub fn refused(&self) -> u64 {
-        self.refusals.count.load(Ordering::Relaxed)
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.activity
     }
 
     /// The last change of users that is known here.
@@ -206,19 +200,25 @@ impl Guard {
                 Credential::Signature(_) | Credential::Token(_) => Some(check()),
             }
         };
-        let why = match presented {
-            Ok(Some(credential)) => match check(&credential) {
-                Some(Ok(user)) => return Ok(Some(Asker { user, users_at: known.changed })),
-                Some(Err(denied)) => format!("user {}: {denied}", excerpt(credential.user())),
+        let failed = |credential: Option<&Credential<'_>>, reason: &str| {
+            self.note_failed_sign_in(credential.map(|of| (of.user(), of.method())), from, reason)
+        };
+        let refused = match &presented {
+            Ok(Some(credential)) => match check(credential) {
+                Some(Ok(user)) => {
+                    self.note_sign_in(&user, from, credential.method());
+                    return Ok(Some(Asker { user, users_at: known.changed }));
+                }
+                Some(Err(denied)) => unauthorized(failed(Some(credential), &denied.to_string())),
                 None => {
-                    let refused = self.refuse(TOO_MANY_PASSWORDS.to_owned(), from).map(|()| None);
-                    return refused.map_err(|refused| Refused { code: Code::TooManyRequests, ..refused });
+                    failed(Some(credential), TOO_MANY_PASSWORDS);
+                    Refused::new(Code::TooManyRequests, TOO_MANY_PASSWORDS)
                 }
             },
-            Ok(None) => NOBODY.to_owned(),
-            Err(malformed) => malformed.to_string(),
+            Ok(None) => unauthorized(failed(None, NOBODY)),
+            Err(malformed) => unauthorized(failed(None, &malformed.to_string())),
         };
-        self.refuse(why, from).map(|()| None)
+        if self.lets_everybody_in() { Ok(None) } else { Err(refused) }
     }
 
     /// Returns a bearer token for a principal that a password has just proved. Returns `None` if the users have changed
@@ -235,13 +235,24 @@ impl Guard {
         context: &CallContext,
         intents: impl IntoIterator<Item = Intent<'r>>,
     ) -> Result<(), Refused> {
-        self.require(context, intents.into_iter().flat_map(Intent::needs))
+        self.require(context, None, intents.into_iter().flat_map(with_needs))
+    }
+
+    /// Like [`Self::authorize`]. The audit log names a denial after `call`, such as `ChangeUser`.
+    pub fn authorize_call(
+        &self,
+        context: &CallContext,
+        call: &str,
+        intent: Intent<'_>,
+    ) -> Result<(), Refused> {
+        self.require(context, Some(call), with_needs(intent))
     }
 
     fn require<'r>(
         &self,
         context: &CallContext,
-        needs: impl Iterator<Item = Need<'r>>,
+        call: Option<&str>,
+        needs: impl Iterator<Item = (Intent<'r>, Need<'r>)>,
     ) -> Result<(), Refused> {
         if !self.is_on() || context.internal {
             return Ok(());
@@ -253,28 +264,31 @@ impl Guard {
         };
         let (user, from) = (asker.user.as_ref(), context.peer.map(|peer| peer.ip()));
         if known.is_outdated(asker) {
-            return self.refuse(
-                format!("the credential of user {} has changed; authenticate again", excerpt(user)),
-                from,
-            );
+            let why = format!("the credential of user {} has changed; authenticate again", excerpt(user));
+            return self.deny(context, ("request", ""), why);
         }
         let mut needs = needs.peekable();
         if needs.peek().is_none() && !known.users.is_enabled(user) {
-            return self.refuse(format!("user {} is disabled or deleted", excerpt(user)), from);
+            return self.deny(
+                context,
+                ("request", ""),
+                format!("user {} is disabled or deleted", excerpt(user)),
+            );
         }
-        for need in needs {
-            let need = known.with_cluster_name(need);
-            match known.users.judge(user, &need, from) {
-                judged if judged.allows() => {}
+        for (intent, required) in needs {
+            let need = known.with_cluster_name(required);
+            let hint = match known.users.judge(user, &need, from) {
+                _ if intent == Intent::Produce(AUDIT_TOPIC) => ", which is read-only",
+                judged if judged.allows() => continue,
                 Judgement::Rule(_, rule) if rule.limits_topics() => {
-                    let why = format!(
-                        "{}, which can store MQTT names that it is denied",
-                        no_permission(user, &need)
-                    );
-                    self.refuse(why, from)?;
+                    ", which can store MQTT names that it is denied"
                 }
-                _ => self.refuse(no_permission(user, &need), from)?,
-            }
+                Judgement::Reserved => ", which only a rule with that exact name grants",
+                _ => "",
+            };
+            let action = in_words(&call.map_or_else(|| format!("{intent:?}"), str::to_owned));
+            let resource = format!("{}:{}", required.kind.as_str(), required.name.unwrap_or("*"));
+            self.deny(context, (&action, &resource), no_permission(user, &need) + hint)?;
         }
         Ok(())
     }
@@ -286,9 +300,8 @@ impl Guard {
         context: &CallContext,
         intents: impl IntoIterator<Item = Intent<'r>>,
     ) -> Result<(), Refused> {
-        let mut needs = intents.into_iter().flat_map(Intent::needs);
-        let denied = needs.find(|need| self.is_denied(context, need));
-        denied.map_or(Ok(()), |need| self.require(context, std::iter::once(need)))
+        let denied = intents.into_iter().flat_map(with_needs).find(|(_, need)| self.is_denied(context, need));
+        denied.map_or(Ok(()), |denied| self.require(context, None, std::iter::once(denied)))
     }
 
     /// Whether a list must omit this resource. Omissions are not counted as rejections.
@@ -383,11 +396,20 @@ impl Guard {
             }
         }
     }
+}
 
-    fn refuse(&self, why: String, from: Option<IpAddr>) -> Result<(), Refused> {
-        self.refusals.note(&why, from, self.mode);
-        if self.lets_everybody_in() { Ok(()) } else { Err(unauthorized(why)) }
+fn with_needs(intent: Intent<'_>) -> impl Iterator<Item = (Intent<'_>, Need<'_>)> {
+    intent.needs().map(move |need| (intent, need))
+}
+
+/// `DeleteTopic("orders")` becomes `delete topic`.
+fn in_words(name: &str) -> String {
+    let mut words = String::new();
+    for letter in name.chars().take_while(char::is_ascii_alphabetic) {
+        words.extend((letter.is_ascii_uppercase() && !words.is_empty()).then_some(' '));
+        words.push(letter.to_ascii_lowercase());
     }
+    words
 }
 
 fn key_mismatch(users: &Users) -> Option<String> {
@@ -422,39 +444,10 @@ fn no_permission(user: &str, need: &Need<'_>) -> String {
     format!("user {} has no permission: {actions} on {}:{name}", excerpt(user), need.kind.as_str())
 }
 
-#[derive(Debug, Default)]
-struct Refusals {
-    count: AtomicU64,
-    logged: Mutex<HashMap<String, Instant>>,
-}
-
-impl Refusals {
-    fn note(&self, why: &str, from: Option<IpAddr>, mode: AccessMode) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-        let from = from.map_or_else(String::new, |from| from.to_string());
-        let said = format!("{from} {why}");
-        let mut logged = self.logged.lock();
-        if logged.get(&said).is_some_and(|at| at.elapsed() < LOGGED_AGAIN_AFTER) {
-            return;
-        }
-        if logged.len() >= LOGGED_MAX {
-            logged.retain(|_, at| at.elapsed() < LOGGED_AGAIN_AFTER);
-        }
-        if logged.len() < LOGGED_MAX {
-            logged.insert(said, Instant::now());
-            drop(logged);
-            match mode {
-                AccessMode::Permissive => {
-                    tracing::warn!(from, "access.mode = enforcing would reject a request: {why}");
-                }
-                _ => tracing::warn!(from, "rejected a request: {why}"),
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use ledgermq_access::{Password, UserKind, UserStatus};
 
     use super::*;

@@ -13,6 +13,7 @@
 //! | [`intent`] | the permission table: neutral operations and what each requires |
 //! | `needs` | the intent of each request to a broker group |
 //! | [`guard`] | the checks, and what `access.mode` makes of a failed one |
+//! | `activity`, `inspections` | sign-ins, denials and inspections of messages, merged for the audit log |
 //! | `password_attempts` | the rate limit on wrong passwords |
 //! | `deny_rules` | Deny rules applied to the resources that a response contains |
 //! | [`settings`] | what the configurations of brokers and nameservers share |
@@ -27,8 +28,10 @@
 //! | a user loses the permission for a long poll in flight | the poll ends with UNAUTHORIZED |
 //! | a user is disabled or deleted, or gets another password | its connections and streams end |
 
+pub(crate) mod activity;
 pub(crate) mod deny_rules;
 pub mod guard;
+pub(crate) mod inspections;
 pub mod intent;
 mod needs;
 mod password_attempts;
@@ -37,3 +40,4 @@ pub mod wire;
 
 pub use self::guard::Guard;
 pub use self::intent::Intent;
+pub use self::needs::{changes_audit_topic, read_only_audit_topic};

@@ -4,6 +4,7 @@
 //! front. A request that only describes topics and consumer groups has no intent and is open to every user: nodes
 //! make such requests as steps of other operations, and the front authorizes what its client gets to see.
 
+use ledgermq_access::AUDIT_TOPIC;
 use ledgermq_common::subjects::is_share_group;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::inspection::Kind;
@@ -17,7 +18,24 @@ use super::Intent;
 use crate::request::coordinator::CoordinatorRequest;
 use crate::request::records::{FetchQueue, NewBatch, RecordRequest};
 use crate::request::transactions::DecisionSource;
-use crate::request::{GroupRequest, OffsetQuery};
+use crate::request::{Code, GroupRequest, OffsetQuery, Refused};
+
+/// Whether the request would create, change, trim or delete the topic of the audit log.
+pub fn changes_audit_topic(request: &GroupRequest) -> bool {
+    use Intent::{ConfigureTopic, CreateTopic, DeleteTopic};
+    matches!(
+        of_request(request),
+        Some(CreateTopic(AUDIT_TOPIC) | ConfigureTopic(AUDIT_TOPIC) | DeleteTopic(AUDIT_TOPIC))
+    )
+}
+
+pub fn read_only_audit_topic() -> Refused {
+    let why = format!(
+        "topic {AUDIT_TOPIC} is reserved for the audit log and is read-only; the brokers' access.audit_retention_days \
+         sets its retention"
+    );
+    Refused::new(Code::PreconditionFailed, why)
+}
 
 pub(super) fn of(request: &GroupRequest) -> impl Iterator<Item = Intent<'_>> {
     let batch = match request {
@@ -154,7 +172,10 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         | Operation::Removal(_) => Intent::AdministerCluster,
         Operation::ListQuotas(_) | Operation::WatchQuotas(_) => Intent::InspectCluster,
         Operation::ChangeQuota(_) | Operation::SyncQuotas(_) => Intent::AdministerCluster,
-        Operation::ReadUsers(_) | Operation::ListAudit(_) => Intent::InspectCluster,
+        Operation::ReadUsers(_) | Operation::ListAudit(_) | Operation::ListAuditEvents(_) => {
+            Intent::InspectCluster
+        }
+        Operation::AppendAuditEvents(_) => Intent::AdministerCluster,
         Operation::ChangeUser(_) | Operation::NoteDeed(_) | Operation::Cut(_) => Intent::AdministerCluster,
     })
 }

@@ -98,6 +98,7 @@ routes! {
         "Deletes ACL rules. Without `resources`, all rules of the policy are deleted.";
     GET "/v1/users/{user=username}/acl/test" test_acl;
     GET "/v1/audit" list_audit;
+    GET "/v1/audit/events" list_audit_events;
     GET "/v1/permissions" show_permissions;
 
     GET "/v1/mqtt/bindings" list_device_bindings;

@@ -2,13 +2,14 @@
 
 use ledgermq_common::audit::{AuditEvent, Fields, fields, json};
 use ledgermq_edge::policy::users::Intent;
-use ledgermq_remoting::codes::known;
+use ledgermq_remoting::codes::{known, request};
 use ledgermq_remoting::frame::Frame;
 
+use super::config::{PERMISSION, entries};
 use crate::access::Said;
 
 /// The header fields that are stored. Others may be credentials, such as `Signature` and `SecurityToken`.
-const PARAMETERS: [&str; 20] = [
+const PARAMETERS: [&str; 21] = [
     "topic",
     "readQueueNums",
     "writeQueueNums",
@@ -17,6 +18,7 @@ const PARAMETERS: [&str; 20] = [
     "brokerName",
     "namespace",
     "key",
+    "value",
     "order",
     "attributes",
     "groupName",
@@ -46,6 +48,11 @@ pub fn event(request: &Frame, said: &Said, intents: &[Intent<'_>]) -> AuditEvent
         }
         _ => Fields::new(),
     });
+    if request.code == request::UPDATE_BROKER_CONFIG {
+        let body = String::from_utf8_lossy(&request.body);
+        let permissions = entries(&body).filter(|(key, _)| *key == PERMISSION);
+        parameters.extend(permissions.map(|(key, value)| (key.to_owned(), json!(value))));
+    }
     let action = known(request.code).map_or("", |request| request.name);
     let resource = intents.last().map(|intent| intent.resource()).unwrap_or_default();
     AuditEvent::new(action, &resource, parameters)
@@ -53,8 +60,6 @@ pub fn event(request: &Frame, said: &Said, intents: &[Intent<'_>]) -> AuditEvent
 
 #[cfg(test)]
 mod tests {
-    use ledgermq_remoting::codes::request;
-
     use super::*;
     use crate::access::intents;
 

@@ -18,7 +18,7 @@ use super::{Setting, name_server, topics};
 use crate::Front;
 use crate::refusal::Refusal;
 
-const PERMISSION: &str = "brokerPermission";
+pub(super) const PERMISSION: &str = "brokerPermission";
 /// A remark describes at most this many rejected keys.
 const REJECTED_KEYS_MAX: usize = 8;
 
@@ -96,7 +96,7 @@ fn show(mut settings: Vec<Setting>, request: &Frame) -> Frame {
 }
 
 /// Tools write one `key=value` on each line, without escapes.
-fn entries(body: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn entries(body: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = body.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| line.split_once('=').map_or((line, ""), |(key, value)| (key.trim(), value.trim())))
 }

@@ -19,6 +19,7 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::trace_state::{Held, Phase};
 use ledgermq_raft_store::AppliedEntry;
 use ledgermq_state::command::WithRecords;
+use ledgermq_state::command::{AppendAudit, AppendInOrder};
 use ledgermq_state::{
     AppendBatches, BrokerState, CarryRecords, Command, ConsumerGroupId, DeadLetter, Decision, DecisionSource,
     DeliveryEpoch, ExpireMessages, ExpiryCause, LeaseInOrder, LeaseMessages, Owed, RelocateQueue,
@@ -108,8 +109,11 @@ impl Story {
                     .iter()
                     .for_each(|m| self.stored(page, "stored", m.record_at, &m.id, &m.record));
             }
-            Command::AppendInOrder(append) if append.append.topic == self.topic => {
-                let messages = append.append.messages.iter();
+            Command::AppendInOrder(AppendInOrder { append, .. })
+            | Command::AppendAudit(AppendAudit { append, .. })
+                if append.topic == self.topic =>
+            {
+                let messages = append.messages.iter();
                 messages.for_each(|m| self.stored(page, "stored", m.record_at, &m.id, &m.record));
             }
             Command::StoreBatch(batch) => {

@@ -44,7 +44,12 @@ impl Guard {
                 return Ok(());
             };
             let (user, subject) = (excerpt(&asker.user), excerpt(&subject));
-            self.refuse(format!("user {user} has no permission: Pub on Mqtt:{subject}"), from)
+            let resource = format!("Mqtt:{subject}");
+            self.deny(
+                context,
+                ("produce", &resource),
+                format!("user {user} has no permission: Pub on {resource}"),
+            )
         };
         let check_batch = |batch: &NewBatch| {
             let open =

@@ -56,7 +56,7 @@ impl Guard {
             }
             _ => return,
         };
-        self.refusals.note(&why, context.peer.map(|peer| peer.ip()), self.mode);
+        self.note_failed_sign_in(None, context.origin().1, &why);
     }
 
     /// Returns when [`Self::has_revoked`] holds.

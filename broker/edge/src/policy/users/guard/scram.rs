@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use ledgermq_access::scram::Proof;
-use ledgermq_common::names::excerpt;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -36,12 +35,18 @@ impl Guard {
             let derived = derived.await.map_err(|_| not_heard())?;
             verified = self.password_attempts.limit(from, &user, None, || derived);
         }
-        let refused = match verified {
-            Some(Ok((user, last_message))) => return Ok((Asker { user, users_at }, last_message)),
-            Some(Err(denied)) => unauthorized(format!("user {}: {denied}", excerpt(&user))),
-            None => Refused::new(Code::TooManyRequests, TOO_MANY_PASSWORDS),
-        };
-        self.refusals.note(&refused.message, from, self.mode);
-        Err(refused)
+        match verified {
+            Some(Ok((user, last_message))) => {
+                self.note_sign_in(&user, from, "scram");
+                Ok((Asker { user, users_at }, last_message))
+            }
+            Some(Err(denied)) => {
+                Err(unauthorized(self.note_failed_sign_in(Some((&user, "scram")), from, &denied.to_string())))
+            }
+            None => {
+                self.note_failed_sign_in(Some((&user, "scram")), from, TOO_MANY_PASSWORDS);
+                Err(Refused::new(Code::TooManyRequests, TOO_MANY_PASSWORDS))
+            }
+        }
     }
 }

@@ -28,7 +28,8 @@ impl Guard {
         let why = format!(
             "user {user} has no permission for \"{subject}\": it needs a rule for that name, or {needs}"
         );
-        self.refuse(why, context.peer.map(|peer| peer.ip()))
+        let action = if matches!(intent, Intent::Produce(_)) { "produce" } else { "subscribe" };
+        self.deny(context, (action, &format!("Mqtt:{subject}")), why)
     }
 
     /// Whether [`Self::authorize_subject`] would succeed. It counts no rejection.
@@ -55,10 +56,8 @@ impl Guard {
                 known.users.denies_part_of(&asker.user, &for_subject(context, need, filter), from)
             }) {
                 let (user, filter) = (excerpt(&asker.user), excerpt(filter));
-                return self.refuse(
-                    format!("user {user} is denied a part of \"{filter}\", so it cannot share it"),
-                    from,
-                );
+                let why = format!("user {user} is denied a part of \"{filter}\", so it cannot share it");
+                return self.deny(context, ("subscribe", &format!("Mqtt:{filter}")), why);
             }
         }
         Ok(())

@@ -1,0 +1,162 @@
+//! The audit log (ADR 0087): an outbox in the state, and a topic with one queue.
+//!
+//! An entry that changes a user or a quota puts its event into the outbox, from which the leader moves it to the
+//! topic. Until the topic has its first event, the outbox is the whole log, and a ring.
+//!
+//! | Record | Key | Value |
+//! |---|---|---|
+//! | `Audited` | `a` 3, number u64 | log time, deed, and the user before and after where it was about one; without secrets |
+//! | `AuditHead` | `a` 5 | [`AuditHead`] |
+//!
+//! Invariants:
+//! - Numbers are consecutive: first those in the topic, then those in the outbox.
+//! - An event in the topic goes only when the retention time of the topic has passed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use ledgermq_access::User;
+use ledgermq_common::PhysicalOffset;
+use ledgermq_common::clock::UnixMillis;
+
+use super::Applied;
+use super::apply::Effects;
+use crate::answer::{Answer, Refusal};
+use crate::command::wire::{FieldReader, MalformedField};
+use crate::command::{AppendAudit, AuditHead, Deed, NoteDeed};
+use crate::encoded::Encoded;
+use crate::machine::BrokerState;
+use crate::names::TopicId;
+use crate::records::{Alone, RecordKey, alone, in_map};
+
+/// Of the ring.
+pub(crate) const DEEDS_MAX: usize = 10_000;
+pub(crate) const DEEDS_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct AuditLog {
+    head: AuditHead,
+    outbox: BTreeMap<u64, Arc<Audited>>,
+    /// As it is stored.
+    outbox_bytes: usize,
+}
+
+/// An event in the outbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Audited {
+    pub at: UnixMillis,
+    pub deed: Deed,
+    pub before: Option<Arc<User>>,
+    pub after: Option<Arc<User>>,
+}
+
+impl Encoded for Audited {
+    fn put(&self, out: &mut BytesMut) {
+        self.at.put(out);
+        self.deed.put(out);
+        for user in [&self.before, &self.after] {
+            Vec::from_iter(user.clone()).put(out);
+        }
+    }
+
+    fn read(reader: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
+        let (at, deed) = (Encoded::read(reader, "at")?, Encoded::read(reader, "deed")?);
+        let mut user = |field| Vec::<Arc<User>>::read(reader, field).map(|mut users| users.pop());
+        Ok(Self { at, deed, before: user("before")?, after: user("after")? })
+    }
+}
+
+impl AuditLog {
+    fn load(&mut self, number: u64, audited: Arc<Audited>) {
+        self.outbox_bytes += stored_bytes(&audited);
+        self.outbox.insert(number, audited);
+    }
+
+    /// The number of the next event in the topic.
+    fn next(&self) -> u64 {
+        self.outbox.first_key_value().map_or(self.head.next.max(1), |(number, _)| *number)
+    }
+}
+
+fn stored_bytes(audited: &Audited) -> usize {
+    let mut stored = BytesMut::new();
+    audited.put(&mut stored);
+    stored.len()
+}
+
+in_map! { Audited: b"a\x03", u64 => Arc<Audited>, audit.outbox, |applied, number, audited| {
+    applied.audit.load(number, audited);
+} }
+alone! { AuditHead: b"a\x05", AuditHead, audit.head }
+
+impl Applied {
+    pub(crate) fn is_audit_topic(&self, topic: TopicId) -> bool {
+        self.audit.head.exists() && self.audit.head.topic == topic
+    }
+
+    /// Whether the size limit of the log applies to the topic.
+    pub(crate) fn expires_by_size(&self, topic: TopicId) -> bool {
+        self.topic_config(topic).deletes_by_age() && !self.is_audit_topic(topic)
+    }
+
+    pub(super) fn note_deed(&mut self, command: NoteDeed) -> Answer {
+        self.remember(Audited { at: self.scalars.now, deed: command.deed, before: None, after: None });
+        Answer::Noted
+    }
+
+    pub(super) fn remember(&mut self, audited: Audited) {
+        let number = self.audit.next() + self.audit.outbox.len() as u64;
+        self.audit.load(number, Arc::new(audited));
+        self.dirty.insert(RecordKey::Audited(number));
+        let is_full = |log: &AuditLog| {
+            log.outbox.len() > DEEDS_MAX || (log.outbox_bytes > DEEDS_BYTES_MAX && log.outbox.len() > 1)
+        };
+        while !self.audit.head.exists() && is_full(&self.audit) {
+            self.drop_oldest_deed();
+        }
+    }
+
+    fn drop_oldest_deed(&mut self) {
+        let Some((number, oldest)) = self.audit.outbox.pop_first() else { return };
+        self.audit.outbox_bytes -= stored_bytes(&oldest);
+        self.dirty.insert(RecordKey::Audited(number));
+    }
+
+    pub(super) fn append_audit(
+        &mut self,
+        command: AppendAudit,
+        payload_at: PhysicalOffset,
+        effects: &mut Effects,
+    ) -> Result<Answer, Refusal> {
+        let AppendAudit { number, moved, head, append } = command;
+        let (count, waiting) = (append.messages.len() as u64, self.audit.outbox.len() as u64);
+        if number != self.audit.next() || moved != count.min(waiting) {
+            return Err(Refusal::AuditLogChanged);
+        }
+        if number.checked_add(count) != Some(head.next) || head.topic != append.topic {
+            return Err(Refusal::Malformed);
+        }
+        self.append(&append, payload_at, effects)?;
+        (0..moved).for_each(|_| self.drop_oldest_deed());
+        self.audit.head = head;
+        self.dirty.insert(RecordKey::AuditHead(Alone));
+        Ok(Answer::Noted)
+    }
+}
+
+impl BrokerState {
+    /// The head, and the oldest `max` events of the outbox with their numbers.
+    pub fn audit_log(&self, max: usize) -> (AuditHead, Vec<(u64, Arc<Audited>)>) {
+        let applied = self.applied_state();
+        let oldest = applied.audit.outbox.iter().take(max);
+        (applied.audit.head.clone(), oldest.map(|(number, audited)| (*number, Arc::clone(audited))).collect())
+    }
+
+    /// The events of the outbox, the newest first, from the one before `before`.
+    pub fn audited(&self, before: Option<u64>, max: usize) -> Vec<(u64, Arc<Audited>)> {
+        let applied = self.applied_state();
+        let deeds = applied.audit.outbox.range(..before.unwrap_or(u64::MAX));
+        deeds.rev().take(max).map(|(number, audited)| (*number, Arc::clone(audited))).collect()
+    }
+}
