@@ -35,6 +35,7 @@ NOT_IN_GATE = {
         "broker/server/broker::offsets::a_queue_is_read_from_any_offset_without_leases_and_waits_at_its_end",
         "broker/server/broker::one_node::a_long_poll_ends_when_a_message_comes_or_before_its_time_is_over",
         "broker/server/broker::remoting::a_node_that_stops_ends_its_connections",
+        "cli/access::polls::a_waiting_reader_is_rejected_within_five_seconds",
         "broker/server/broker::three_nodes::a_planned_stop_hands_over_ends_polls_and_fails_no_send",
         "broker/server/broker::three_nodes::an_operator_hears_in_time_that_a_group_has_no_leader",
         "cli/access::everywhere::nodes_that_nobody_asks_leave_the_processor_alone",
@@ -69,6 +70,7 @@ NOT_IN_GATE = {
         "jepsen-tests/alert_rules",
         "jepsen-tests/observability::console",
     ],
+    "needs Keycloak, HAProxy or openssl": ["jepsen-tests/operation::identity"],
     "needs root for mounts, network namespaces, packages or containers": [
         "broker/server/broker::full_disk",
         "broker/state/ledgermq_state::tests::full_disk::a_checkpoint_without_room_leaves_the_one_before_and_the_next_one_has_everything",
@@ -114,6 +116,7 @@ CPU_BOUND = [
 ONE_AT_A_TIME = [
     "jepsen-tests/leader_faults::kafka_clients",
     "jepsen-tests/official_sdks",
+    "jepsen-tests/operation::identity::keycloak_*",
     "jepsen-tests/rocketmq_4::tools_and_clients_*",
 ]
 CONTAINERS = ["jepsen-tests/compose"]

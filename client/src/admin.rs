@@ -308,6 +308,12 @@ impl Admin {
         pub fn list_users(ListUsersRequest) -> ListUsersResponse, "list users";
         /// Returns whether a user may perform an action, and the rule that decides it.
         pub fn test_acl(TestAclRequest) -> TestAclResponse, "test acl";
+        /// Like [`Self::test_acl`], for a principal whose token names groups.
+        pub fn test_principal(TestPrincipalRequest) -> TestAclResponse, "test principal";
+        /// Creates or deletes a role, or changes its rules or members.
+        pub fn change_role(ChangeRoleRequest) -> ChangeUserResponse, "change role";
+        /// Returns a page of the roles, with their rules and members.
+        pub fn list_roles(ListRolesRequest) -> RolePage, "list roles";
         /// Makes a topic store the MQTT topic names whose first level is its name.
         pub fn bind_device_topic(BindDeviceTopicRequest) -> DeviceBindings, "bind MQTT topic";
         /// Returns those names to the default topic.

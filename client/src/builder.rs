@@ -9,6 +9,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::monitor::{ConnectionEvents, Monitor};
 use crate::options::{ClientOptions, Credentials, TlsMode};
 use crate::tls::Identity;
+use crate::token::BearerToken;
 
 /// Longer durations could overflow a deadline.
 pub(crate) const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -32,12 +33,19 @@ pub struct ClientBuilder {
     access_points: String,
     options: ClientOptions,
     identity: Option<Identity>,
+    token: Option<BearerToken>,
     monitor: Arc<Monitor>,
 }
 
 impl ClientBuilder {
     pub(crate) fn new(access_points: String) -> Self {
-        Self { access_points, options: ClientOptions::default(), identity: None, monitor: Arc::default() }
+        Self {
+            access_points,
+            options: ClientOptions::default(),
+            identity: None,
+            token: None,
+            monitor: Arc::default(),
+        }
     }
 
     /// Replaces all settings that [`ClientOptions`] contains.
@@ -52,6 +60,12 @@ impl ClientBuilder {
         self
     }
 
+    /// Authenticates with this token instead of [`Self::credentials`]. Use it with TLS.
+    pub fn bearer_token(mut self, token: BearerToken) -> Self {
+        self.token = Some(token);
+        self
+    }
+
     /// Sets how connections are secured. The default is plaintext.
     pub fn tls(mut self, mode: TlsMode) -> Self {
         self.options.tls = mode;
@@ -63,10 +77,10 @@ impl ClientBuilder {
         self.tls(TlsMode::Verified { authorities_pem: authorities_pem.into() })
     }
 
-    /// Presents this certificate chain and private key (PEM) to a server that requires mutual TLS, such as a
-    /// proxy or a service mesh. It requires [`Self::tls_ca`] or [`Self::tls`].
+    /// Presents this certificate chain and private key (PEM) to a server that requests one. It requires
+    /// [`Self::tls_ca`] or [`Self::tls`].
     ///
-    /// A LedgerMQ node does not request a client certificate; it identifies users by [`Self::credentials`].
+    /// It identifies a client that has neither [`Self::credentials`] nor a [`Self::bearer_token`].
     pub fn client_certificate(mut self, chain_pem: impl Into<Vec<u8>>, key_pem: impl Into<Vec<u8>>) -> Self {
         self.identity = Some(Identity { chain_pem: chain_pem.into(), key_pem: key_pem.into() });
         self
@@ -123,11 +137,15 @@ impl ClientBuilder {
     /// accepted a connection within the total deadline. The first request reports wrong credentials.
     pub async fn connect(self) -> Result<Client> {
         self.validate().map_err(|reason| Error::new(ErrorKind::InvalidInput, reason))?;
-        Ok(Client::open(&self.access_points, self.options, self.identity.as_ref(), self.monitor).await?)
+        Ok(Client::open(&self.access_points, self.options, self.identity.as_ref(), self.token, self.monitor)
+            .await?)
     }
 
     fn validate(&self) -> Result<(), String> {
         let options = &self.options;
+        if self.token.is_some() && options.credentials.is_some() {
+            return Err("both credentials and a bearer token are set; use one of them".to_owned());
+        }
         for (name, value) in [
             ("connect_timeout", options.connect_timeout),
             ("request_timeout", options.request_timeout),

@@ -23,6 +23,7 @@ use crate::producer::Producer;
 use crate::pull::{PullConsumer, PullOptions};
 use crate::session::{Role, Session};
 use crate::tls::Identity;
+use crate::token::BearerToken;
 use crate::transaction::{Checker, Outcome, TransactionChecker, TransactionalProducer};
 
 /// The name of the operation in errors.
@@ -56,13 +57,14 @@ impl Client {
     /// Connects to the first access point that accepts a connection within `options.total_deadline`. The
     /// others are connected when needed. [`Self::builder`] offers more settings.
     pub async fn connect(access_points: &str, options: ClientOptions) -> Result<Self, ConnectError> {
-        Self::open(access_points, options, None, Arc::default()).await
+        Self::open(access_points, options, None, None, Arc::default()).await
     }
 
     pub(crate) async fn open(
         access_points: &str,
         options: ClientOptions,
         identity: Option<&Identity>,
+        token: Option<BearerToken>,
         monitor: Arc<Monitor>,
     ) -> Result<Self, ConnectError> {
         let points: AccessPoints = access_points.parse()?;
@@ -72,7 +74,7 @@ impl Client {
                 "LedgerMQ ignores the namespace; to separate topics and consumer groups, give them different names"
             );
         }
-        let connections = Arc::new(Connections::new(&points, &options, identity, monitor)?);
+        let connections = Arc::new(Connections::new(&points, &options, identity, monitor)?.with_token(token));
         let started = Instant::now();
         let deadline = started + options.total_deadline;
         let mut attempts = 0u32;

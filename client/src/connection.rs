@@ -31,6 +31,7 @@ use crate::monitor::{ConnectionEvent, Counters, Monitor};
 use crate::options::ClientOptions;
 use crate::retry::{Line, REQUESTS_IN_FLIGHT_MAX};
 use crate::tls::{self, Identity};
+use crate::token::BearerToken;
 use crate::transport::LiveConnection;
 
 pub(crate) struct Connections {
@@ -44,6 +45,7 @@ pub(crate) struct Connections {
     others_room: Semaphore,
     hedging: Hedging,
     tls: Option<Arc<rustls::ClientConfig>>,
+    token: Option<BearerToken>,
     connect_timeout: Duration,
     monitor: Arc<Monitor>,
 }
@@ -88,9 +90,14 @@ impl Connections {
             others_room: Semaphore::new(REQUESTS_IN_FLIGHT_MAX),
             hedging: Hedging::default(),
             tls: tls::client_config(&options.tls, identity)?,
+            token: None,
             connect_timeout: options.connect_timeout,
             monitor,
         })
+    }
+
+    pub fn with_token(self, token: Option<BearerToken>) -> Self {
+        Self { token, ..self }
     }
 
     pub fn monitor(&self) -> &Monitor {
@@ -267,14 +274,14 @@ impl Connections {
         // A request is one small write; waiting to fill a packet would cost a round trip.
         tcp.set_nodelay(true).map_err(|error| error.to_string())?;
         let Some(config) = &self.tls else {
-            return handshake(Either::Left(tcp), "http", address, &self.monitor).await;
+            return handshake(Either::Left(tcp), "http", address, self).await;
         };
         let name = ServerName::try_from(address.host.clone()).map_err(|error| error.to_string())?;
         let stream = tokio_rustls::TlsConnector::from(config.clone())
             .connect(name, tcp)
             .await
             .map_err(|error| format!("TLS handshake: {error}"))?;
-        handshake(Either::Right(Box::new(stream)), "https", address, &self.monitor).await
+        handshake(Either::Right(Box::new(stream)), "https", address, self).await
     }
 }
 
@@ -300,7 +307,7 @@ async fn handshake(
     stream: Either<TcpStream, Box<tokio_rustls::client::TlsStream<TcpStream>>>,
     scheme: &str,
     address: &AccessPoint,
-    monitor: &Arc<Monitor>,
+    Connections { monitor, token, .. }: &Connections,
 ) -> Result<LiveConnection, String> {
     let origin = http::Uri::builder()
         .scheme(scheme)
@@ -308,7 +315,8 @@ async fn handshake(
         .path_and_query("/")
         .build()
         .map_err(|error| error.to_string())?;
-    let (live, closed) = LiveConnection::open(stream, origin).await.map_err(|error| error.to_string())?;
+    let (live, closed) =
+        LiveConnection::open(stream, origin, token.clone()).await.map_err(|error| error.to_string())?;
     let (access_point, monitor) = (address.clone(), Arc::clone(monitor));
     monitor.report(ConnectionEvent::Connected { access_point: access_point.clone() });
     tokio::spawn(async move {

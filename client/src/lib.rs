@@ -85,6 +85,7 @@ mod send_order;
 mod session;
 mod stream;
 mod tls;
+mod token;
 mod trace;
 mod transaction;
 mod transport;
@@ -115,6 +116,7 @@ pub use options::{ClientOptions, Credentials, TlsMode};
 pub use producer::Producer;
 pub use pull::{Position, PullConsumer, PullOptions, Pulled, Queue};
 pub use stream::{Confirmation, Consumer, ConsumerBuilder, Delivery, HandlerError, MessageStream, Order};
+pub use token::BearerToken;
 pub use trace::TraceContext;
 pub use transaction::{Outcome, Transaction, TransactionChecker, TransactionalProducer};
 

@@ -24,6 +24,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::token::BearerToken;
+
 /// A host that is gone without a word is noticed within interval and timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,6 +55,7 @@ pub(crate) struct LiveConnection(Arc<Shared>);
 struct Shared {
     sender: SendRequest<Bytes>,
     origin: Uri,
+    token: Option<BearerToken>,
     /// Set by every piece of an answer.
     is_heard: Arc<AtomicBool>,
 }
@@ -62,6 +65,7 @@ impl LiveConnection {
     pub async fn open(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         origin: Uri,
+        token: Option<BearerToken>,
     ) -> Result<(Self, BoxFuture<'static, String>), h2::Error> {
         let (stream, flusher) = coalescing(stream);
         let (sender, mut connection) = h2::client::Builder::new()
@@ -86,7 +90,7 @@ impl LiveConnection {
                 () = silence => "no response to a keep-alive ping".to_owned(),
             }
         });
-        Ok((Self(Arc::new(Shared { sender, origin, is_heard })), driver))
+        Ok((Self(Arc::new(Shared { sender, origin, token, is_heard })), driver))
     }
 
     pub fn origin(&self) -> Uri {
@@ -119,7 +123,10 @@ impl LiveConnection {
         Ok(call)
     }
 
-    fn begin(&self, request: Request<()>) -> Result<(Call, SendStream<Bytes>), Status> {
+    fn begin(&self, mut request: Request<()>) -> Result<(Call, SendStream<Bytes>), Status> {
+        if let Some(token) = &self.0.token {
+            request.headers_mut().insert(http::header::AUTHORIZATION, token.header());
+        }
         let (response, stream) = self.0.sender.clone().send_request(request, false).map_err(broken)?;
         Ok((Call { response, is_heard: Arc::clone(&self.0.is_heard) }, stream))
     }

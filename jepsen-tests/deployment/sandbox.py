@@ -117,10 +117,10 @@ def start(log: str, *command: object, env: Mapping[str, str] | None = None) -> s
         return subprocess.Popen(words, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
 
 
-def wait_for(what: str, result: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + WITHIN_S
+def wait_for(what: str, result: Callable[[], T | None], within_s: int = WITHIN_S) -> T:
+    deadline = time.monotonic() + within_s
     while not (found := result()):
-        check(time.monotonic() < deadline, f"waited {WITHIN_S} s for {what}")
+        check(time.monotonic() < deadline, f"waited {within_s} s for {what}")
         time.sleep(0.1)
     return found
 

@@ -14,6 +14,7 @@ fn main() -> anyhow::Result<()> {
     node("node", "sdk.js")?;
     node("node4", "remoting.js")?;
     node("console", "journeys.js")?;
+    node("console", "sign_on.js")?;
     node("mqtt", "websocket.js")?;
     go("go", &["main.go", "push.go"])?;
     go("go4", &["main.go"])?;

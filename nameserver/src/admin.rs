@@ -19,7 +19,9 @@ use ledgermq_edge::request::topology::Topology;
 use ledgermq_edge::routing::forward::channel::open_cluster_channel;
 use ledgermq_edge::routing::forward::identity::{ClusterIdentity, is_other_cluster};
 use ledgermq_grpc::access;
-use ledgermq_grpc::admin::{AdminCall, AdminServer, Callers, Handler, Reply, authenticate, status_of};
+use ledgermq_grpc::admin::{
+    AdminCall, AdminServer, Callers, Handler, Reply, authenticate, certificate_of, status_of,
+};
 use ledgermq_peers::Connect;
 use ledgermq_proto::codec::{self, Codec};
 use tonic::client::Grpc;
@@ -51,6 +53,12 @@ impl Handler for Relay {
         let address = context.peer.and_then(|address| address.to_string().parse().ok());
         let address = address.ok_or_else(|| Status::internal("the address of the client is unknown"))?;
         request.metadata_mut().insert(access::CLIENT_ADDRESS, address);
+        let certificate = certificate_of(&request);
+        access::relay_certificate(
+            self.admin.edge().guard().keys(),
+            request.metadata_mut(),
+            certificate.as_deref(),
+        );
         // Such a broker would also trust the rosters.
         if call.path == codec::admin::exchange_rosters().path {
             return Err(Status::invalid_argument("only brokers exchange rosters, on their peer ports"));

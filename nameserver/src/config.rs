@@ -5,11 +5,18 @@ use std::path::PathBuf;
 
 use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
+use ledgermq_listener::settings::{ClientCertificatesSection, PortName, ProxyProtocolSection};
+use ledgermq_oidc::OidcSection;
 use ledgermq_peers::{InvalidSetting, PeerTlsMode, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};
 
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 2] = [include_str!("config.rs"), settings::SOURCE];
+pub const SOURCES: [&str; 4] = [
+    include_str!("config.rs"),
+    settings::SOURCE,
+    ledgermq_listener::settings::SOURCE,
+    ledgermq_oidc::settings::SOURCE,
+];
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -21,6 +28,9 @@ pub struct NameserverConfig {
     pub tls: TlsSection,
     pub peer_tls: PeerTlsSection,
     pub access: AccessSection,
+    pub client_certificates: ClientCertificatesSection,
+    pub proxy_protocol: ProxyProtocolSection,
+    pub oidc: OidcSection,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,6 +182,18 @@ impl NameserverConfig {
             });
         }
         self.peer_tls.validate()?;
+        self.client_certificates.validate(self.tls.mode != TlsModeSetting::Disabled)?;
+        self.proxy_protocol.sources()?;
+        self.oidc.validate()?;
+        if self.client_certificates.required.contains(&PortName::Client)
+            && self.peer_tls.mode == PeerTlsMode::Disabled
+        {
+            return Err(InvalidValue {
+                key: "client_certificates.required",
+                value: "client".to_owned(),
+                reason: "no broker would be able to register: set peer_tls".to_owned(),
+            });
+        }
         if self.access.mode != AccessMode::Disabled && self.access.key_file.is_empty() {
             return Err(InvalidValue {
                 key: "access.key_file",

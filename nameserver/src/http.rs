@@ -17,7 +17,7 @@ use axum::routing::get;
 use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_edge::request::topology::Topology as _;
-use ledgermq_listener::ServedCertificate;
+use ledgermq_listener::{Admission, ServedCertificate};
 use ledgermq_monitoring::{Exposition, metrics};
 use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
@@ -31,6 +31,7 @@ pub(crate) struct Shown {
     pub peer_tls: Arc<PeerTls>,
     pub guard: Arc<Guard>,
     pub certificate: ServedCertificate,
+    pub admission: Arc<Admission>,
 }
 
 /// Serves until `stopped` resolves.
@@ -46,6 +47,7 @@ pub(crate) async fn serve(
 
 async fn readyz(State(shown): State<Shown>) -> impl IntoResponse {
     let Health { mut reasons, mut warnings } = shown.guard.health();
+    warnings.extend(shown.admission.warnings());
     let list = if shown.registry.cluster().is_some() { &mut warnings } else { &mut reasons };
     list.extend(shown.registry.missing());
     let unauthenticated = shown.registry.unauthenticated();

@@ -20,15 +20,17 @@ use ledgermq_common::clock::SystemClock;
 use ledgermq_edge::Edge;
 use ledgermq_edge::metadata::registry_client::REGISTER_BYTES_MAX;
 use ledgermq_edge::policy::users::Guard;
-use ledgermq_edge::policy::users::settings::read_keys;
+use ledgermq_edge::policy::users::settings::{check_oidc, load_guard};
 use ledgermq_edge::request::NoLocalGroups;
 use ledgermq_grpc::route::AdvertisedAddress;
 use ledgermq_grpc::{Front, FrontConfig};
+use ledgermq_listener::settings::PortName;
 use ledgermq_listener::{
-    BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit,
+    Admission, AdmissionError, BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode,
+    raise_open_file_limit,
 };
 use ledgermq_peers::files::CHECK_INTERVAL;
-use ledgermq_peers::{PeerTls, PeerTlsError};
+use ledgermq_peers::{PeerTls, PeerTlsError, PeerTlsMode};
 use ledgermq_proto::registry::registry_server::RegistryServer;
 use ledgermq_remoting_front::Port;
 use tempfile::TempDir;
@@ -57,23 +59,38 @@ pub enum StartError {
     CertificateDirectory(std::io::Error),
     #[error(transparent)]
     PeerTls(#[from] PeerTlsError),
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
 }
 
 /// Opens the key and certificate files as a start would, and writes nothing. Returns warnings.
 pub fn check_files(config: &NameserverConfig) -> anyhow::Result<Vec<String>> {
     PeerTls::load(&config.peer_tls)?;
-    guard(config)?;
-    let warning = tls_mode(config, None).check_files().context("tls")?;
-    Ok(Vec::from_iter(warning))
+    let (guard, admission) = access(config)?;
+    let mut warnings = admission.warnings();
+    warnings.extend(tls_mode(config, None).check_files().context("tls")?);
+    warnings.extend(check_oidc(&guard, &config.oidc, config.tls.mode == TlsModeSetting::Enforcing));
+    if config.tls.mode == TlsModeSetting::Enforcing && config.peer_tls.mode == PeerTlsMode::Disabled {
+        warnings.push(
+            "tls.mode is enforcing and peer_tls.mode is disabled, so no broker can register".to_owned(),
+        );
+    }
+    Ok(warnings)
 }
 
-fn guard(config: &NameserverConfig) -> Result<Guard, InvalidValue> {
-    let keys = read_keys(&config.access.key_file).map_err(|reason| InvalidValue {
-        key: "access.key_file",
-        value: config.access.key_file.clone(),
-        reason,
-    })?;
-    Ok(Guard::new(config.access.mode, keys))
+fn access(config: &NameserverConfig) -> Result<(Arc<Guard>, Arc<Admission>), Box<StartError>> {
+    let guard = load_guard(config.access.mode, &config.access.key_file, &config.oidc);
+    let guard = Arc::new(
+        guard.map_err(|(key, value, reason)| StartError::from(InvalidValue { key, value, reason }))?,
+    );
+    let told = Arc::clone(&guard);
+    let on_rejected =
+        move |from, certificate: &str, why: &str| told.note_closed_connection(from, certificate, why);
+    Ok((
+        guard,
+        Admission::load(&config.client_certificates, &config.proxy_protocol, on_rejected)
+            .map_err(StartError::from)?,
+    ))
 }
 
 /// Dropped without [`Nameserver::shutdown`], it stops at once.
@@ -86,7 +103,7 @@ pub struct Nameserver {
     clients: JoinHandle<()>,
     /// Clients of RocketMQ 4, on the same port.
     remoting: JoinHandle<()>,
-    _tasks: [AbortOnDropHandle<()>; 4],
+    _tasks: [AbortOnDropHandle<()>; 5],
     _certificate_dir: Option<TempDir>,
 }
 
@@ -95,6 +112,7 @@ impl Nameserver {
         Box::pin(async move {
             let checked = config.validate()?;
             let peer_tls = PeerTls::load(&config.peer_tls)?;
+            let (guard, admission) = access(&config).map_err(|error| *error)?;
             let certificate_dir = match config.tls.mode {
                 TlsModeSetting::Disabled => None,
                 _ if !config.tls.cert.is_empty() || !config.tls.directory.as_os_str().is_empty() => None,
@@ -110,7 +128,8 @@ impl Nameserver {
             let listener =
                 ClientListener::bind(checked.client, tls_mode(&config, certificate_dir.as_ref()), limits)
                     .map_err(|source| StartError::ClientPort { address: checked.client, source })?
-                    .with_nodes(Arc::clone(&peer_tls));
+                    .with_nodes(Arc::clone(&peer_tls))
+                    .with_admission(&admission, PortName::Client);
             let (client_addr, certificate) = (listener.local_addr(), listener.certificate());
             let http_port = |source| StartError::HttpPort { address: checked.http, source };
             let http_listener = TcpListener::bind(checked.http).await.map_err(http_port)?;
@@ -120,7 +139,6 @@ impl Nameserver {
             let advertised = checked
                 .advertised
                 .unwrap_or_else(|| AdvertisedAddress::new(client_addr.ip().to_string(), client_addr.port()));
-            let guard = Arc::new(guard(&config)?);
             let edge = Edge::guarded(
                 Arc::new(NoLocalGroups),
                 registry.clone(),
@@ -160,8 +178,13 @@ impl Nameserver {
             );
             let routes = tonic::service::Routes::new(register).add_service(admin).add_service(scaler);
             let clients = tokio::spawn(front.serve(incoming, routes));
-            let shown =
-                http::Shown { registry: registry.clone(), peer_tls: peer_tls.clone(), guard, certificate };
+            let shown = http::Shown {
+                registry: registry.clone(),
+                peer_tls: peer_tls.clone(),
+                guard,
+                certificate,
+                admission: Arc::clone(&admission),
+            };
             let http = http::serve(http_listener, shown, leaving.clone().cancelled_owned());
             let sweeper = registry.clone();
             let sweep = async move { sweeper.sweep().await };
@@ -179,6 +202,7 @@ impl Nameserver {
                     AbortOnDropHandle::new(tokio::spawn(sweep)),
                     AbortOnDropHandle::new(tokio::spawn(peer_tls.watch(CHECK_INTERVAL))),
                     AbortOnDropHandle::new(tokio::spawn(follow_users)),
+                    AbortOnDropHandle::new(tokio::spawn(admission.watch())),
                 ],
                 _certificate_dir: certificate_dir,
             })

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::codec::{self, Wire};
@@ -16,7 +17,7 @@ use crate::node::{BackupStream, DrainAction};
 use crate::topics::{self, lite_topics, retention, spread, topic_config};
 use crate::{
     AdminRequest, AdminService, Error, Result, audit, consumer_groups, cuts, messages, monitoring, mqtt,
-    nodes, quotas, transactions, users,
+    nodes, quotas, roles, transactions, users,
 };
 
 /// Invokes `$consumer!` with one row for each unary call that clients make:
@@ -96,10 +97,13 @@ macro_rules! admin_calls {
         list_clients(ListClientsRequest) -> ClientPage { plain monitoring::clients::list }
         show_permissions(ShowPermissionsRequest) -> Permissions { plain monitoring::permissions::show }
 
-        // The log entry that changes a user contains the audit event.
+        // The log entry that changes a user or a role contains the audit event.
         change_user(ChangeUserRequest) -> ChangeUserResponse { plain users::change }
         list_users(ListUsersRequest) -> ListUsersResponse { plain users::list }
-        test_acl(TestAclRequest) -> TestAclResponse { plain users::test }
+        test_acl(TestAclRequest) -> TestAclResponse { plain roles::test_user }
+        test_principal(TestPrincipalRequest) -> TestAclResponse { plain roles::test }
+        change_role(ChangeRoleRequest) -> ChangeUserResponse { plain roles::change }
+        list_roles(ListRolesRequest) -> RolePage { plain roles::list }
         list_audit(ListAuditRequest) -> ListAuditResponse { plain audit::list }
         list_audit_events(ListAuditEventsRequest) -> AuditEventPage { plain audit::list_events }
 
@@ -186,7 +190,17 @@ impl AdminService {
     ) -> Result<BackupStream> {
         self.authorize(context, &mut request)?;
         let (cluster, event) = (self.cluster(context), audit::event("read_backup", &request));
-        self.recorder(&cluster, true).record_read(event, cluster.node()?.read_backup(context, request)).await
+        let pieces = cluster.node()?.read_backup(context, request);
+        let pieces = self.recorder(&cluster, true).record_read(event, pieces).await?;
+        // A backup may take hours: it ends with its permission, but not with its token.
+        let (edge, context) = (self.edge().clone(), context.clone());
+        let permitted = move |piece| {
+            if !edge.guard().lets_everybody_in() {
+                edge.guard().authorize(&context, [Intent::TakeBackup])?;
+            }
+            piece
+        };
+        Ok(pieces.map(permitted).boxed())
     }
 
     pub async fn node_status(

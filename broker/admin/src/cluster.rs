@@ -207,6 +207,5 @@ outcomes! {
     TransactionConflicts(wire::ListTransactionConflictsResponse),
     TransactionResolved(wire::ResolveTransactionResponse),
     UserChanged(wire::ChangeUserResponse),
-    Users(wire::UsersPage),
     Why(wire::WhyPart),
 }

@@ -36,6 +36,7 @@ mod nodes;
 mod paging;
 mod permissions;
 mod quotas;
+mod roles;
 mod topics;
 mod transactions;
 mod users;

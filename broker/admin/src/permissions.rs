@@ -1,7 +1,7 @@
 //! The permission that each admin request requires.
 //!
 //! A request about the cluster as a whole, or about whatever a transaction id names, requires a permission on the
-//! cluster. A principal that may administer the cluster can change users, so it is as powerful as a super user.
+//! cluster, or on the area of it that the request belongs to.
 
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
@@ -86,9 +86,9 @@ permissions! {
     TraceMessageRequest: |it| if it.from.is_some() { InspectAllTopics } else { SearchMessages(&it.topic) };
     ListTransactionsRequest: |it| ListTransactions(&it.topic);
     ShowTransactionRequest: |_| InspectAllTopics;
-    EndTransactionRequest: |_| AdministerCluster;
+    EndTransactionRequest: |_| OperateCluster;
     ListTransactionConflictsRequest: |it| ListTransactions(&it.topic);
-    ResolveTransactionRequest: |_| AdministerCluster;
+    ResolveTransactionRequest: |_| OperateCluster;
 
     CheckHealthRequest: |_| InspectCluster, node flag: only_by_this_node;
     ShowHistoryRequest: |it| match (it.topic.as_str(), it.consumer_group.as_str()) {
@@ -108,42 +108,45 @@ permissions! {
 
     ClusterStatusRequest: |_| InspectCluster;
     NodeStatusRequest: |_| InspectCluster, between nodes: true;
-    TransferLeadershipRequest: |_| AdministerCluster, node flag: only_by_this_node;
-    RejoinReplicaRequest: |_| AdministerCluster, node flag: only_by_this_node;
+    TransferLeadershipRequest: |_| OperateCluster, node flag: only_by_this_node;
+    RejoinReplicaRequest: |_| OperateCluster, node flag: only_by_this_node;
     // Also for its progress.
-    DrainNodeRequest: |_| AdministerCluster, node flag: only_by_this_node;
-    UpgradeGroupRequest: |_| AdministerCluster, node flag: only_by_this_node;
-    ChangeMembersRequest: |_| AdministerCluster, node flag: only_by_this_node;
-    AddGroupRequest: |_| AdministerCluster, node flag: only_by_this_node;
-    RemoveGroupRequest: |_| AdministerCluster;
-    ShowGroupRemovalRequest: |_| AdministerCluster;
+    DrainNodeRequest: |_| OperateCluster, node flag: only_by_this_node;
+    UpgradeGroupRequest: |_| OperateCluster, node flag: only_by_this_node;
+    ChangeMembersRequest: |_| OperateCluster, node flag: only_by_this_node;
+    AddGroupRequest: |_| OperateCluster, node flag: only_by_this_node;
+    RemoveGroupRequest: |_| OperateCluster;
+    ShowGroupRemovalRequest: |_| OperateCluster;
     Rosters: |_| AdministerCluster, between nodes: true;
     // A backup contains all messages and the encrypted secrets of all users.
-    ReadBackupRequest: |_| AdministerCluster, node flag: only_by_this_node;
-    CreateCutRequest: |_| AdministerCluster;
+    ReadBackupRequest: |_| TakeBackup, node flag: only_by_this_node;
+    CreateCutRequest: |_| TakeBackup;
     ListProducersRequest: |_| InspectCluster, node flag: only_by_this_node;
     ListProducerPageRequest: |_| InspectCluster, node flag: only_by_this_node;
-    AskClientRequest: |_| AdministerCluster, node flag: only_by_this_node;
+    AskClientRequest: |_| OperateCluster, node flag: only_by_this_node;
 
     // A binding moves subjects away from the default topic and its permissions.
-    BindDeviceTopicRequest: |_| AdministerCluster;
-    UnbindDeviceTopicRequest: |_| AdministerCluster;
+    BindDeviceTopicRequest: |_| OperateCluster;
+    UnbindDeviceTopicRequest: |_| OperateCluster;
     ListDeviceBindingsRequest: |_| InspectCluster;
     ListDeviceSessionsRequest: |_| InspectCluster;
     ShowDeviceSessionRequest: |_| InspectCluster;
-    DeleteDeviceSessionRequest: |_| AdministerCluster;
+    DeleteDeviceSessionRequest: |_| OperateCluster;
     // A filter can match the messages of any topic.
     ListRetainedRequest: |_| InspectAllTopics;
-    DeleteRetainedRequest: |_| AdministerCluster;
+    DeleteRetainedRequest: |_| OperateCluster;
 
     // A principal that could change the quota of its own topic would not be limited by it.
-    SetQuotaRequest: |_| AdministerCluster;
-    DeleteQuotaRequest: |_| AdministerCluster;
+    SetQuotaRequest: |_| OperateCluster;
+    DeleteQuotaRequest: |_| OperateCluster;
     ListQuotasRequest: |_| InspectCluster;
 
-    ChangeUserRequest: |_| AdministerCluster;
-    ListUsersRequest: |_| InspectCluster;
-    TestAclRequest: |_| InspectCluster;
-    ListAuditRequest: |_| InspectCluster;
-    ListAuditEventsRequest: |_| InspectCluster;
+    ChangeUserRequest: |_| AdministerAccess;
+    ListUsersRequest: |_| InspectAccess;
+    TestAclRequest: |_| InspectAccess;
+    TestPrincipalRequest: |_| InspectAccess;
+    ChangeRoleRequest: |_| AdministerAccess;
+    ListRolesRequest: |_| InspectAccess;
+    ListAuditRequest: |_| InspectAudit;
+    ListAuditEventsRequest: |_| InspectAudit;
 }

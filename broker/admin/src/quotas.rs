@@ -79,7 +79,7 @@ fn checked_key(quota: &wire::Quota) -> Result<QuotaKey> {
         _ if key.name.contains('*') => {
             return Err(InvalidQuota::new("name", &key.name, "one name, or * alone for the default").into());
         }
-        Scope::User => ledgermq_access::check_name(&key.name)?,
+        Scope::User => ledgermq_access::principal::check_principal(&key.name)?,
         Scope::Topic => drop(topic_name(&key.name)?),
         Scope::Group => rocketmq_names::check_consumer_group(&key.name)
             .map_err(|error| Error::invalid_argument(error.to_string()))?,
@@ -96,6 +96,7 @@ async fn warning(node: &Cluster, key: &QuotaKey) -> Option<String> {
     let name = &key.name;
     let (kind, exists) = match key.scope {
         _ if key.is_default() => return None,
+        Scope::User if ledgermq_access::Principal::from(name.as_str()).is_external() => return None,
         Scope::User => ("user", !node.users(name).await.ok()?.is_empty()),
         Scope::Topic => ("topic", !lookup::describe(node, &topic_name(name).ok()?).await.ok()?.is_empty()),
         Scope::Group => {

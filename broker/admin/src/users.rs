@@ -5,19 +5,16 @@
 //! Creating a user that exists with the same type and password succeeds, because it is a retry. With another type
 //! or password it fails as already existing.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ledgermq_access::principal::check_principal;
 use ledgermq_access::rule::parse_decision;
-use ledgermq_access::{
-    Actions, Keys, Need, Pattern, Resource, ResourceKind, SubjectNeed, User, UserKind, UserStatus, Users,
-    check_name, check_secret,
-};
+use ledgermq_access::{Keys, Principal, Resource, User, UserKind, UserStatus, check_name, check_secret};
 use ledgermq_common::audit::{AuditEvent, fields, json};
 use ledgermq_common::names::excerpt;
-use ledgermq_common::subjects::DEFAULT_TOPIC;
-use ledgermq_edge::policy::users::wire::{read_rule, read_stored, without_marks, write};
+use ledgermq_edge::policy::users::wire::{USER_KEY, read_rule, read_user, write};
+use ledgermq_edge::request::answer_by;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -80,6 +77,13 @@ pub async fn change(
     cluster: &Cluster,
     mut request: wire::ChangeUserRequest,
 ) -> Result<wire::ChangeUserResponse> {
+    if check_principal(&request.username).is_ok() && Principal::from(request.username.as_str()).is_external()
+    {
+        return Err(Error::invalid_argument(format!(
+            "{} is an external principal, which has no stored user or rules; grant it a role",
+            request.username
+        )));
+    }
     check_name(&request.username)?;
     let (password, what) = validate(&mut request)?;
     let event = attempt(&request, what, password.is_some());
@@ -136,11 +140,19 @@ async fn store(
             }
             changed => changed?,
         };
+    Ok(await_propagation(cluster, changed).await)
+}
+
+pub(crate) async fn await_propagation(
+    cluster: &Cluster,
+    changed: wire::ChangeUserResponse,
+) -> wire::ChangeUserResponse {
+    let guard = cluster.edge().guard();
     if guard.is_on() {
         let deadline = cluster.context().deadline.min(Instant::now() + PROPAGATION_TIMEOUT);
         guard.has_heard(changed.changed, deadline).await;
     }
-    Ok(changed)
+    changed
 }
 
 /// Lets the entries that `replaces` selects by whether they deny take the place of any Deny rule. Each gets two entries
@@ -221,26 +233,29 @@ fn is_same(
         && secret.is_some_and(|secret| Some(secret.as_slice()) == password.map(str::as_bytes))
 }
 
-async fn page(cluster: &Cluster, after: String) -> Result<wire::UsersPage> {
-    let read = Operation::ReadUsers(wire::ReadUsers { known: None, poll_ms: 0, after });
-    // The call that this step belongs to has been authorized.
-    cluster.as_node().operate(&cluster.home()?, read).await
+/// `only` and `after` are those of [`wire::ReadAccess`]. The call that this step belongs to has been authorized.
+pub(crate) async fn read_page(cluster: &Cluster, only: &str, after: String) -> Result<wire::AccessPage> {
+    let request = wire::ReadAccess { only: only.to_owned(), after, ..Default::default() };
+    Ok(cluster.edge().metadata().read_access(&cluster.home()?, request, answer_by(cluster.context())).await?)
 }
 
-async fn stored(cluster: &Cluster, name: &str) -> Result<Option<User>> {
-    let mut after = String::new();
+pub(crate) async fn read_entries(cluster: &Cluster, only: &str) -> Result<Vec<wire::AccessEntry>> {
+    let (mut entries, mut after) = (Vec::new(), String::new());
     loop {
-        let page = page(cluster, after).await?;
-        let is_it =
-            |stored: &&wire::StoredUser| stored.user.as_ref().is_some_and(|user| user.username == name);
-        if let Some(found) = page.users.iter().find(is_it) {
-            return read_stored(found).map(Some).map_err(|illegal| Error::internal(illegal.to_string()));
-        }
+        let page = read_page(cluster, only, after).await?;
+        entries.extend(page.entries);
         if page.next.is_empty() {
-            return Ok(None);
+            return Ok(entries);
         }
         after = page.next;
     }
+}
+
+pub(crate) async fn stored(cluster: &Cluster, name: &str) -> Result<Option<User>> {
+    let key = format!("{USER_KEY}{name}");
+    let entries = read_entries(cluster, &key).await?;
+    let Some(entry) = entries.iter().find(|entry| entry.key == key) else { return Ok(None) };
+    read_user(entry).map_err(|illegal| Error::internal(illegal.to_string()))
 }
 
 pub async fn list(cluster: &Cluster, request: wire::ListUsersRequest) -> Result<wire::ListUsersResponse> {
@@ -251,45 +266,10 @@ pub async fn list(cluster: &Cluster, request: wire::ListUsersRequest) -> Result<
         let users = vec![write(&found)];
         return Ok(wire::ListUsersResponse { users, next: String::new() });
     }
-    let page = page(cluster, request.after).await?;
-    let users = page.users.into_iter().filter_map(without_marks).collect();
-    Ok(wire::ListUsersResponse { users, next: page.next })
-}
-
-pub async fn test(cluster: &Cluster, request: wire::TestAclRequest) -> Result<wire::TestAclResponse> {
-    let resource = Resource::parse(&request.resource)?;
-    let kind = resource.kind.ok_or_else(|| {
-        Error::invalid_argument("resource is *; name a type, such as Topic:orders or Topic:*")
-    })?;
-    let name = match &resource.pattern {
-        Pattern::Literal(name) => Some(name.as_str()),
-        Pattern::Any => None,
-        Pattern::Prefix(_) => {
-            return Err(Error::invalid_argument("resource is a prefix; name one, or all with TYPE:*"));
-        }
-    };
-    let actions = Actions::parse([request.action.as_str()])?;
-    let from: Option<IpAddr> = match request.source_ip.as_str() {
-        "" => None,
-        text => Some(text.parse().map_err(|_| {
-            Error::invalid_argument(format!("source_ip is \"{}\"; it must be an IP address", excerpt(text)))
-        })?),
-    };
-    let user = stored(cluster, &request.username).await?;
-    let mut users = Users::new(&user, &Keys::default());
-    if let Some(bound) = cluster.edge().metadata().bound_topics(&cluster.home()?, user.as_slice()).await? {
-        users = users.with_device_topics(DEFAULT_TOPIC, bound);
-    }
-    let judged = if kind == ResourceKind::Subject {
-        let (bindings, subject) =
-            (cluster.edge().mqtt().device_bindings(cluster.context()).await?, name.unwrap_or("#"));
-        // The request has no client id, so this level stands for the device's own.
-        let need =
-            SubjectNeed { subject, topic: bindings.topic_of(subject), client_id: "${client}", actions };
-        users.judge_subject(&request.username, &need, from)
-    } else {
-        let of_all_subjects = kind == ResourceKind::Topic && actions == Actions::SUB;
-        users.judge(&request.username, &Need { name, of_all_subjects, ..Need::every(kind, actions) }, from)
-    };
-    Ok(wire::TestAclResponse { allowed: judged.allows(), reason: judged.to_string() })
+    let page = read_page(cluster, USER_KEY, format!("{USER_KEY}{}", request.after)).await?;
+    let users = page.entries.into_iter().filter_map(|entry| entry.user?.user).collect();
+    Ok(wire::ListUsersResponse {
+        users,
+        next: page.next.strip_prefix(USER_KEY).unwrap_or_default().to_owned(),
+    })
 }

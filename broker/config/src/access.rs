@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessMode, InvalidValue, RETENTION_S_MAX, refused, within};
+use crate::{AccessMode, BrokerConfig, InvalidValue, RETENTION_S_MAX, TlsModeSetting, refused, within};
 
 pub(crate) const SOURCE: &str = include_str!("access.rs");
 
@@ -43,10 +43,19 @@ impl AccessSection {
         self.audit_retention_days * DAY_S * 1_000
     }
 
-    pub(crate) fn validate(&self) -> Result<(), InvalidValue> {
+    fn validate(&self) -> Result<(), InvalidValue> {
         if self.mode != AccessMode::Disabled && self.key_file.is_empty() {
             return refused("access.key_file", "", "must be set unless access.mode is disabled");
         }
         within("access.audit_retention_days", self.audit_retention_days, 0, RETENTION_S_MAX / DAY_S)
+    }
+}
+
+impl BrokerConfig {
+    pub(crate) fn validate_access(&self) -> Result<(), InvalidValue> {
+        self.access.validate()?;
+        self.client_certificates.validate(self.tls.mode != TlsModeSetting::Disabled)?;
+        self.proxy_protocol.sources()?;
+        Ok(self.oidc.validate()?)
     }
 }

@@ -15,7 +15,7 @@
 //! | `[peer_tls]` | how nodes know each other; nameservers have the same |
 //! | `[failover]` | how clients of RocketMQ 4 move to another node |
 //! | `[web]` | host names, proxies and origins of the HTTP API and the console |
-//! | `[access]` | whether they need a user |
+//! | `[access]`, `[client_certificates]`, `[oidc]`, `[proxy_protocol]` | how clients are identified |
 
 mod access;
 mod balancer;
@@ -34,6 +34,8 @@ use std::path::PathBuf;
 use ledgermq_common::{GroupId, GroupName, NodeId};
 pub use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::RouteEndpoints;
+use ledgermq_listener::settings::{ClientCertificatesSection, ProxyProtocolSection};
+use ledgermq_oidc::OidcSection;
 use ledgermq_peers::{InvalidSetting, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +62,7 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 10] = [
+pub const SOURCES: [&str; 12] = [
     include_str!("lib.rs"),
     access::SOURCE,
     balancer::SOURCE,
@@ -71,6 +73,8 @@ pub const SOURCES: [&str; 10] = [
     transactions::SOURCE,
     web::SOURCE,
     settings::SOURCE,
+    ledgermq_listener::settings::SOURCE,
+    ledgermq_oidc::settings::SOURCE,
 ];
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -91,6 +95,9 @@ pub struct BrokerConfig {
     pub tls: TlsSection,
     pub peer_tls: PeerTlsSection,
     pub access: AccessSection,
+    pub client_certificates: ClientCertificatesSection,
+    pub proxy_protocol: ProxyProtocolSection,
+    pub oidc: OidcSection,
     pub route: RouteSection,
     pub raft: RaftSection,
     pub balancer: BalancerSection,
@@ -301,6 +308,9 @@ impl Default for BrokerConfig {
             tls: TlsSection::default(),
             peer_tls: PeerTlsSection::default(),
             access: AccessSection::default(),
+            client_certificates: ClientCertificatesSection::default(),
+            proxy_protocol: ProxyProtocolSection::default(),
+            oidc: OidcSection::default(),
             route: RouteSection::default(),
             raft: RaftSection::default(),
             balancer: BalancerSection::default(),
@@ -460,7 +470,7 @@ impl BrokerConfig {
             return refused("tls.cert", &self.tls.cert, "tls.cert and tls.key must be set together");
         }
         self.peer_tls.validate()?;
-        self.access.validate()?;
+        self.validate_access()?;
         if let Err(e) = self.route.endpoints.parse::<RouteEndpoints>() {
             return refused("route.endpoints", &self.route.endpoints, e.reason);
         }

@@ -40,4 +40,5 @@ pub const SUN: Icon = Icon(
 );
 pub const TOPICS: Icon = Icon("M12 3 2 8l10 5 10-5zM2 12.5l10 5 10-5M2 17l10 5 10-5");
 pub const TRANSACTIONS: Icon = Icon("M4 8h16l-4-4M20 16H4l4 4");
+pub const ROLES: Icon = Icon("M12 3l8 3v6c0 5-4 8-8 9-4-1-8-4-8-9V6zM9 12l2 2 4-4");
 pub const USERS: Icon = Icon("M8 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c0-7 16-7 16 0");

@@ -1,6 +1,6 @@
 //! The frame of every page: navigation, heading, notices and errors.
 
-use axum::http::header::{LOCATION, SET_COOKIE};
+use axum::http::header::{LOCATION, REFRESH, SET_COOKIE};
 use axum::http::{Method, StatusCode};
 use axum::response::{AppendHeaders, Html, IntoResponse as _, Response};
 use ledgermq_edge::policy::users::Intent;
@@ -25,6 +25,7 @@ pub enum Section {
     Timers,
     DeadLetters,
     Users,
+    Roles,
     Quotas,
     Audit,
 }
@@ -44,6 +45,7 @@ impl Section {
             Self::Timers => ("timers", icons::CLOCK, page.t("Timers", "定时消息")),
             Self::DeadLetters => ("dead-letters", icons::DEAD_LETTERS, page.terms.dead_letters),
             Self::Users => ("users", icons::USERS, page.t("Users", "用户与权限")),
+            Self::Roles => ("roles", icons::ROLES, page.t("Roles", "角色")),
             Self::Quotas => ("quotas", icons::QUOTAS, page.t("Quotas", "限流配额")),
             Self::Audit => ("audit", icons::AUDIT, page.t("Audit log", "审计日志")),
         }
@@ -56,6 +58,13 @@ pub fn respond(page: &Page, outcome: Result<Reply>) -> Response {
         Ok(Reply::Redirect(target, cookie)) => {
             let cookie = AppendHeaders(cookie.map(|cookie| (SET_COOKIE, cookie)));
             return (StatusCode::SEE_OTHER, [(LOCATION, target)], cookie).into_response();
+        }
+        // A redirect would continue the navigation from the issuer's site, and so lack the strict cookie.
+        Ok(Reply::SignedOn(target, cookie)) => {
+            let link = html! { a.button.primary href=(target) { (page.t("Continue", "继续")) } };
+            let headers = [(REFRESH, format!("0; url={target}"))];
+            return (headers, [(SET_COOKIE, cookie)], respond(page, Ok(Reply::Gate(StatusCode::OK, link))))
+                .into_response();
         }
         Ok(Reply::Gate(status, content)) => {
             (status, page.t("Sign in", "登录").to_owned(), gate(page, content))
@@ -160,10 +169,18 @@ fn brand(root: &str) -> Markup {
 fn navigation(page: &Page, root: &str, current: Option<Section>) -> Markup {
     use Section::*;
     let sees_cluster = page.may(Intent::InspectCluster);
+    let governance = [
+        (Users, Intent::InspectAccess),
+        (Roles, Intent::InspectAccess),
+        (Quotas, Intent::InspectCluster),
+        (Audit, Intent::InspectAudit),
+    ];
+    let governance =
+        Vec::from_iter(governance.into_iter().filter(|(_, intent)| page.may(*intent)).map(|(of, _)| of));
     let parts: [(bool, &str, &[Section]); 3] = [
         (sees_cluster, page.t("Cluster", "集群"), &[Overview, Raft, Clients, Mqtt]),
         (true, page.t("Messaging", "消息"), &[Topics, Groups, Messages, Transactions, Timers, DeadLetters]),
-        (sees_cluster, page.t("Governance", "治理"), &[Users, Quotas, Audit]),
+        (!governance.is_empty(), page.t("Governance", "治理"), &governance),
     ];
     html! {
         nav aria-label=(page.t("Pages", "页面导航")) {

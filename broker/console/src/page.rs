@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode};
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_edge::policy::users::Intent;
-use ledgermq_http::{Client, Problem, Web};
+use ledgermq_http::{Client, Problem, SIGN_ON_COOKIE, Web};
 use maud::Markup;
 
 use crate::calls::Admin;
@@ -36,6 +36,8 @@ pub struct Page {
     pub terms: &'static Terms,
     /// `None` follows the operating system.
     pub theme: Option<&'static str>,
+    /// The cookie of a single sign-on that has begun.
+    pub sign_on: String,
     pub now_ms: u64,
     ids: AtomicU32,
 }
@@ -56,6 +58,7 @@ impl Page {
             language,
             terms: language.terms(),
             theme: cookie(head, THEME_COOKIE).and_then(theme),
+            sign_on: cookie(head, SIGN_ON_COOKIE).unwrap_or_default().to_owned(),
             now_ms: SystemClock.now().get(),
             ids: AtomicU32::new(0),
         }
@@ -148,6 +151,8 @@ pub enum Reply {
     Gate(StatusCode, Markup),
     /// To a relative URL, with a cookie to set.
     Redirect(String, Option<HeaderValue>),
+    /// The same after single sign-on.
+    SignedOn(String, HeaderValue),
     NoContent,
 }
 

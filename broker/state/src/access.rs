@@ -1,10 +1,19 @@
-//! What a leader asks about users ([`access`](super::applied::access)).
+//! What a leader asks about users and roles ([`access`](super::applied::access)).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ledgermq_access::User;
+use ledgermq_access::{Role, User};
 
+use super::applied::access::Named;
 use super::machine::BrokerState;
+
+/// A user or role by its name; `None` if it has been deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Accessor {
+    User(String, Option<Arc<User>>),
+    Role(String, Option<Arc<Role>>),
+}
 
 impl BrokerState {
     /// Log index of the last change of users; 0 before the first.
@@ -16,6 +25,31 @@ impl BrokerState {
     pub fn users(&self) -> (u64, Vec<Arc<User>>) {
         let applied = self.applied_state();
         (applied.access.changed, applied.access.users.values().cloned().collect())
+    }
+
+    pub fn roles(&self) -> Vec<Arc<Role>> {
+        self.applied_state().access.roles.values().cloned().collect()
+    }
+
+    /// Returns the last change, `true`, and what has changed since `known`. If this replica does not remember that, it
+    /// returns `false` and all users and roles.
+    pub fn access_since(&self, known: Option<u64>) -> (u64, bool, Vec<Accessor>) {
+        let access = &self.applied_state().access;
+        let Some(first) = access.recent.iter().rposition(|(before, _)| Some(*before) == known) else {
+            let users =
+                access.users.values().map(|user| Accessor::User(user.name.clone(), Some(Arc::clone(user))));
+            let roles =
+                access.roles.values().map(|role| Accessor::Role(role.name.clone(), Some(Arc::clone(role))));
+            return (access.changed, false, users.chain(roles).collect());
+        };
+        let names: BTreeSet<&Named> = access.recent.range(first..).flat_map(|(_, names)| names).collect();
+        let changed = names.into_iter().map(|named| match named {
+            Named::User(name) => Accessor::User(name.clone(), access.user(name).cloned()),
+            Named::Role(name) => {
+                Accessor::Role(name.clone(), access.role(name).map(|(_, role)| Arc::clone(role)))
+            }
+        });
+        (access.changed, true, changed.collect())
     }
 
     pub fn user(&self, name: &str) -> Option<Arc<User>> {

@@ -358,6 +358,8 @@ pub enum Refusal {
     TooManyRules,
     #[error("the limit of {} users is reached", ledgermq_common::limits::USERS_MAX)]
     TooManyUsers,
+    #[error("{0}")]
+    Role(ledgermq_access::Refusal),
     #[error("the quota does not exist")]
     QuotaUnknown,
     #[error("the audit log has changed since the events were numbered")]

@@ -104,6 +104,7 @@ mod topic_records;
 mod topic_scans;
 mod transaction_questions;
 
+pub use access::Accessor;
 pub use answer::BatchRefusal;
 pub use answer::{
     Answer, BatchPartlyStored, ChangeOutcome, CommitOutcome, DeliveryOutcome, Granted, HalfAt, JoinOutcome,
@@ -167,7 +168,7 @@ pub use command::{
     SessionReport, SettleStreams, UnbindTopic, Wills, records_bytes,
 };
 pub use command::{CatalogChange, CatalogEntry, ChangeCatalog, CreateConfiguredTopic, TopicPart, TopicPlan};
-pub use command::{ChangeAccess, ChangeQuota, Deed, NoteDeed};
+pub use command::{ChangeAccess, ChangeQuota, ChangeRole, Deed, NoteDeed};
 pub use command::{ClearConsumerGroup, ForbidTopic};
 pub use command::{ConfigureTopic, SetKvConfig, SetRevokedPerm};
 pub use command::{CopyRecord, Seal, SealQueues};

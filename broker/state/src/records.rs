@@ -238,7 +238,7 @@ records! {
     SessionRetention
     History HistoryEnds FollowedEpoch LastCut
     GroupList LastOperation OpenOperation FailedOperation FenceFloor Fence TopicStamp
-    AuditHead
+    AuditHead AccessRole
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

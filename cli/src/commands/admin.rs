@@ -20,6 +20,7 @@ use super::admin_messages::{self, MessageCommand};
 use super::admin_mqtt::{self, MqttCommand};
 use super::admin_quotas::{self, QuotaCommand};
 use super::admin_retention;
+use super::admin_roles::{self, RoleCommand};
 use super::admin_stats::{self, HistoryArgs, TopicStatsArgs};
 use super::admin_timers::{self, TimerCommand};
 use super::admin_topic_config::{self, ConfigureArgs, SetArgs};
@@ -103,6 +104,9 @@ enum Area {
     /// Manage ACLs: create, update, delete, get, list, test.
     #[command(subcommand)]
     Acl(AclCommand),
+    /// Manage roles: create, delete, grant, revoke, get, list.
+    #[command(subcommand)]
+    Role(RoleCommand),
     /// Limit the rates of users, topics and consumer groups: set, delete, list.
     #[command(subcommand)]
     Quota(QuotaCommand),
@@ -192,6 +196,7 @@ pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
         Area::Retention { topic } => admin_retention::show(&admin, topic).await?,
         Area::User(command) => admin_users::user(&admin, command, arguments.yes).await?,
         Area::Acl(command) => admin_users::acl(&admin, command).await?,
+        Area::Role(command) => admin_roles::run(&admin, command, arguments.yes).await?,
         Area::Quota(command) => admin_quotas::run(&admin, command).await?,
         Area::Audit(arguments) => admin_audit::run(&admin, arguments).await?,
         Area::Dlq(command) => admin_dead_letters::run(&admin, command, arguments.json).await?,

@@ -9,9 +9,11 @@ use ledgermq_admin::replacing_denies;
 use ledgermq_client::Admin;
 use ledgermq_common::input;
 use ledgermq_proto::admin as wire;
+use ledgermq_proto::admin::change_role_request::Change as RoleChange;
 use ledgermq_proto::admin::change_user_request::Change;
 use serde_json::{Value, json};
 
+use super::admin_roles;
 use crate::output;
 use crate::table::table;
 
@@ -60,6 +62,7 @@ pub enum AclCommand {
     Update(Entries),
     /// Delete a user's ACL entries for the specified resources, or all entries of the policy.
     Delete {
+        /// A user, or Role:NAME.
         #[arg(value_parser = subject)]
         username: String,
         /// Comma-separated resources, such as Topic:orders.
@@ -71,6 +74,7 @@ pub enum AclCommand {
     },
     /// Show a user's ACL.
     Get {
+        /// A user, or Role:NAME.
         #[arg(value_parser = subject)]
         username: String,
     },
@@ -78,6 +82,7 @@ pub enum AclCommand {
     List,
     /// Check whether a user is authorized for an action, and show the deciding ACL entry.
     Test {
+        /// A user, cert:NAME or oidc:NAME.
         #[arg(value_parser = subject)]
         username: String,
         /// Pub, Sub, Create, Update, Delete, Get or List.
@@ -87,14 +92,18 @@ pub enum AclCommand {
         /// IP address of the client.
         #[arg(long, default_value = "", hide_default_value = true, value_name = "ADDRESS")]
         source_ip: String,
+        /// A group in the token of an OIDC principal; may be repeated.
+        #[arg(long = "group", value_name = "GROUP")]
+        groups: Vec<String>,
     },
 }
 
 #[derive(Debug, Args)]
 pub struct Entries {
+    /// A user, or Role:NAME.
     #[arg(value_parser = subject)]
     username: String,
-    /// Comma-separated resources: Topic:orders, Topic:ord*, Topic:*, Group:billing, Mqtt:plant/${client}/#, Cluster:*, or * for all
+    /// Comma-separated resources: Topic:orders, Topic:ord*, Topic:*, Group:billing, Mqtt:plant/${client}/#, Admin:cluster, Cluster:*, or * for all
     /// resources.
     #[arg(long, alias = "resource", required = true, value_delimiter = ',', value_name = "RESOURCES")]
     resources: Vec<String>,
@@ -117,8 +126,15 @@ pub struct Entries {
 }
 
 /// `mqadmin` calls a user `User:alice`.
-fn subject(text: &str) -> Result<String, String> {
+pub fn subject(text: &str) -> Result<String, String> {
     Ok(text.strip_prefix("User:").unwrap_or(text).to_owned())
+}
+
+fn role_in(subject: &str) -> Option<String> {
+    subject
+        .split_once(':')
+        .filter(|(kind, _)| kind.eq_ignore_ascii_case("Role"))
+        .map(|(_, role)| role.to_owned())
 }
 
 pub async fn user(admin: &Admin, command: UserCommand, yes: bool) -> anyhow::Result<(String, Value)> {
@@ -194,17 +210,26 @@ pub async fn acl(admin: &Admin, command: AclCommand) -> anyhow::Result<(String, 
             };
             let set = wire::SetAcl { entries: resources.into_iter().map(entry).collect() };
             let set = replacing_denies(set, |denies| replace || (is_update && denies));
+            if let Some(role) = role_in(&username) {
+                return admin_roles::change(admin, role, RoleChange::SetAcl(set)).await;
+            }
             change(admin, &username, Change::SetAcl(set)).await?;
             let user = get(admin, username).await?;
             Ok((acl_as_text(std::slice::from_ref(&user)), as_json(&user)))
         }
         AclCommand::Delete { username, resources, policy } => {
             let delete = wire::DeleteAcl { policy_type: policy, resources };
+            if let Some(role) = role_in(&username) {
+                return admin_roles::change(admin, role, RoleChange::DeleteAcl(delete)).await;
+            }
             change(admin, &username, Change::DeleteAcl(delete)).await?;
             let user = get(admin, username).await?;
             Ok((acl_as_text(std::slice::from_ref(&user)), as_json(&user)))
         }
         AclCommand::Get { username } => {
+            if let Some(role) = role_in(&username) {
+                return admin_roles::show(admin, role).await;
+            }
             let user = get(admin, username).await?;
             Ok((acl_as_text(std::slice::from_ref(&user)), as_json(&user)))
         }
@@ -212,14 +237,26 @@ pub async fn acl(admin: &Admin, command: AclCommand) -> anyhow::Result<(String, 
             let users = all(admin).await?;
             Ok((acl_as_text(&users), users.iter().map(as_json).collect()))
         }
-        AclCommand::Test { username, action, resource, source_ip } => {
-            let request = wire::TestAclRequest {
-                username: username.clone(),
-                resource: resource.clone(),
-                action: action.clone(),
-                source_ip,
+        AclCommand::Test { username, action, resource, source_ip, groups } => {
+            let wire::TestAclResponse { allowed, reason } = {
+                let (principal, resource, action) = (username.clone(), resource.clone(), action.clone());
+                // Older releases have only the first call.
+                if groups.is_empty() {
+                    admin
+                        .test_acl(wire::TestAclRequest { username: principal, resource, action, source_ip })
+                        .await?
+                } else {
+                    admin
+                        .test_principal(wire::TestPrincipalRequest {
+                            principal,
+                            groups,
+                            resource,
+                            action,
+                            source_ip,
+                        })
+                        .await?
+                }
             };
-            let wire::TestAclResponse { allowed, reason } = admin.test_acl(request).await?;
             let verdict = if allowed { "may" } else { "may not" };
             let text = format!("{username} {verdict} {action} on {resource}: {reason}");
             Ok((text, json!({ "allowed": allowed, "reason": reason })))
@@ -305,9 +342,16 @@ fn acl_as_text(users: &[wire::User]) -> String {
 pub fn as_json(user: &wire::User) -> Value {
     json!({
         "username": user.username, "user_type": user.user_type, "user_status": user.user_status,
-        "acl": user.acl.iter().map(|entry| json!({
+        "acl": entries_as_json(&user.acl),
+    })
+}
+
+pub fn entries_as_json(acl: &[wire::AclEntry]) -> Value {
+    let entries = acl.iter().map(|entry| {
+        json!({
             "policy_type": entry.policy_type, "resource": entry.resource, "actions": entry.actions,
             "source_ips": entry.source_ips, "decision": entry.decision,
-        })).collect::<Vec<_>>(),
-    })
+        })
+    });
+    entries.collect()
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use console::{Term, measure_text_width};
-use ledgermq_client::{AccessPoint, AccessPoints, AdminError, Client};
+use ledgermq_client::{AccessPoint, AccessPoints, AdminError};
 use ledgermq_common::printable;
 use ledgermq_proto::admin::{self as wire, Finding, HealthReport, Severity};
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ async fn examine(connection: &ConnectionArgs) -> Result<(HealthReport, String), 
     let invalid = |error: String| vec![obstacle("invalid_options", error, "See `ledgermq doctor --help`.")];
     let access_points =
         connection.endpoint.parse::<AccessPoints>().map_err(|error| invalid(error.to_string()))?;
-    let options = connection.options().map_err(|error| invalid(format!("{error:#}")))?;
+    let connecting = connection.connecting().map_err(|error| invalid(format!("{error:#}")))?;
     let probes: JoinSet<_> = access_points.iter().cloned().map(probe).collect();
     let mut closed: Vec<Finding> = probes.join_all().await.into_iter().flatten().collect();
     closed.sort_by(|a, b| a.message.cmp(&b.message));
@@ -75,7 +75,7 @@ async fn examine(connection: &ConnectionArgs) -> Result<(HealthReport, String), 
                       --tls-ca if, and only if, that port uses TLS. A nameserver needs a running broker.";
         vec![obstacle("no_response", format!("The port is open, but {error}"), remedy)]
     };
-    let client = Client::connect(&connection.endpoint, options).await;
+    let client = connecting.await;
     let admin = client.map_err(|error| no_response(error.to_string()))?.admin();
     let (report, status) = tokio::join!(
         admin.check_health(wire::CheckHealthRequest::default()),

@@ -17,6 +17,7 @@ mod admin_quotas;
 mod admin_remove_group;
 mod admin_reset;
 mod admin_retention;
+mod admin_roles;
 mod admin_stats;
 mod admin_timers;
 mod admin_topic_config;

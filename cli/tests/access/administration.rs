@@ -1,42 +1,59 @@
 //! The calls of administrators.
 
+use ledgermq::cluster::Member;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_client::AdminClient;
+use ledgermq_proto::admin::change_role_request::Change as RoleChange;
 use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_proto::admin::query_messages_request::By;
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use tonic::Code;
 
-use crate::Row;
-use crate::cluster::Secured;
+use crate::caller::{Answer, lost};
+use crate::principals::{Kind, Site};
+use crate::table::{Needs, Row, Table};
 
-type Needs = &'static [(&'static str, &'static str)];
-
-const LOOK_AT_CLUSTER: Needs = &[("Cluster:*", "Get")];
-const CHANGE_CLUSTER: Needs = &[("Cluster:*", "Update")];
+pub const LOOK_AT_CLUSTER: Needs = &[("Admin:cluster", "Get")];
+pub const CHANGE_CLUSTER: Needs = &[("Admin:cluster", "Update")];
+pub const LOOK_AT_ACCESS: Needs = &[("Admin:access", "Get")];
+pub const CHANGE_ACCESS: Needs = &[("Admin:access", "Update")];
+/// What belongs to no area.
+pub const ADMINISTER: Needs = &[("Cluster:*", "Update")];
+const LOOK_AT_AUDIT: Needs = &[("Admin:audit", "Get")];
+const TAKE_BACKUP: Needs = &[("Admin:backup", "Update")];
 const LOOK_AT_TOPIC: Needs = &[("Topic:made", "Get")];
 const CHANGE_TOPIC: Needs = &[("Topic:made", "Update")];
 const READ_TOPIC: Needs = &[("Topic:made", "Sub,Get")];
-const READ_ANY_TOPIC: Needs = &[("Topic:*", "Get")];
+pub const READ_ANY_TOPIC: Needs = &[("Topic:*", "Get")];
 const CHANGE_GROUP: Needs = &[("Group:made", "Update")];
+
+/// These need a permission to change something, and change nothing.
+pub const UNRECORDED: &[&str] =
+    &["preview_reset", "plan_members", "show_drain", "show_group_removal", "create_cut", "exchange_rosters"];
 
 macro_rules! rows {
     ($($method:ident $needs:expr, $request:ident { $($field:ident: $value:expr),* };)*) => {
-        &[$(Row {
-            name: stringify!($method),
-            needs: $needs,
-            ask: |cluster, who| Box::pin(async move {
+        pub fn rows() -> Vec<Row> {
+            vec![$(Row::new(stringify!($method), $needs, |caller| async move {
                 #[allow(clippy::needless_update, reason = "some have no other fields")]
                 let request = wire::$request { $($field: $value,)* ..Default::default() };
-                match AdminClient::new(cluster.channel.clone()).$method(who.request(request)).await {
-                    Err(status) if status.code() == Code::PermissionDenied => Some(status.message().to_owned()),
-                    Err(status) if status.code() == Code::Unavailable => panic!("{status}"),
-                    _ => None,
+                match AdminClient::new(caller.channel().await?).$method(caller.request(request)).await {
+                    Err(status) => verdict(&status),
+                    Ok(_) => Ok(()),
                 }
-            }),
-        },)*]
+            }),)*]
+        }
     };
+}
+
+pub fn verdict(status: &tonic::Status) -> Answer {
+    match status.code() {
+        Code::PermissionDenied => Err(status.message().to_owned()),
+        _ if std::error::Error::source(status).is_some() => Err(lost(status)),
+        Code::Unavailable => panic!("{status}"),
+        _ => Ok(()),
+    }
 }
 
 fn made() -> String {
@@ -47,9 +64,9 @@ fn group() -> String {
     "group-1".to_owned()
 }
 
-pub const ROWS: &[Row] = rows! {
-    create_topic &[("Topic:made", "Create")], CreateTopicRequest { name: made(), queues: 1 };
+rows! {
     list_topics &[("Topic:*", "List")], ListTopicsRequest {};
+    create_topic &[("Topic:made", "Create")], CreateTopicRequest { name: made(), queues: 1 };
     list_topic_page &[("Topic:*", "List")], ListTopicPageRequest {};
     show_topic LOOK_AT_TOPIC, ShowTopicRequest { name: made() };
     update_topic CHANGE_TOPIC, UpdateTopicRequest { name: made(), queues: 2 };
@@ -123,16 +140,20 @@ pub const ROWS: &[Row] = rows! {
     add_group CHANGE_CLUSTER, AddGroupRequest { group: group() };
     remove_group CHANGE_CLUSTER, RemoveGroupRequest { group: group() };
     show_group_removal CHANGE_CLUSTER, ShowGroupRemovalRequest { group: group() };
-    exchange_rosters CHANGE_CLUSTER, Rosters {};
-    create_cut CHANGE_CLUSTER, CreateCutRequest {};
-    read_backup CHANGE_CLUSTER, ReadBackupRequest { group: group() };
-    read_backup CHANGE_CLUSTER, ReadBackupRequest { group: group(), only_by_this_node: true };
-    change_user CHANGE_CLUSTER,
+    exchange_rosters ADMINISTER, Rosters {};
+    create_cut TAKE_BACKUP, CreateCutRequest {};
+    read_backup TAKE_BACKUP, ReadBackupRequest { group: group() };
+    read_backup TAKE_BACKUP, ReadBackupRequest { group: group(), only_by_this_node: true };
+    change_user CHANGE_ACCESS,
         ChangeUserRequest { username: made(), change: Some(Change::Delete(wire::DeleteUser {})) };
-    list_users LOOK_AT_CLUSTER, ListUsersRequest {};
-    test_acl LOOK_AT_CLUSTER, TestAclRequest { username: made(), resource: "Topic:a".to_owned(), action: "Pub".to_owned() };
-    list_audit LOOK_AT_CLUSTER, ListAuditRequest {};
-    list_audit_events LOOK_AT_CLUSTER, ListAuditEventsRequest {};
+    list_users LOOK_AT_ACCESS, ListUsersRequest {};
+    test_acl LOOK_AT_ACCESS, TestAclRequest { username: made(), resource: "Topic:a".to_owned(), action: "Pub".to_owned() };
+    test_principal LOOK_AT_ACCESS,
+        TestPrincipalRequest { principal: "oidc:made".into(), resource: "Topic:a".into(), action: "Pub".into() };
+    change_role CHANGE_ACCESS, ChangeRoleRequest { role: made(), change: Some(RoleChange::Delete(wire::DeleteRole {})) };
+    list_roles LOOK_AT_ACCESS, ListRolesRequest {};
+    list_audit LOOK_AT_AUDIT, ListAuditRequest {};
+    list_audit_events LOOK_AT_AUDIT, ListAuditEventsRequest {};
 
     bind_device_topic CHANGE_CLUSTER, BindDeviceTopicRequest { topic: made() };
     unbind_device_topic CHANGE_CLUSTER, UnbindDeviceTopicRequest { topic: made() };
@@ -147,17 +168,17 @@ pub const ROWS: &[Row] = rows! {
         SetQuotaRequest { direction: "produce".into(), scope: "topic".into(), name: made(), messages_per_second: 9 };
     list_quotas LOOK_AT_CLUSTER, ListQuotasRequest {};
     delete_quota CHANGE_CLUSTER, DeleteQuotaRequest { direction: "produce".into(), scope: "topic".into(), name: made() };
-};
+}
 
-/// The calls of these services, as their clients name them.
-pub fn methods_of(services: &[&str]) -> Vec<String> {
+/// The calls of all services of a package, as their clients name them.
+pub fn methods_of(package: &str) -> Vec<String> {
     let files = FileDescriptorSet::decode(ledgermq_proto::FILE_DESCRIPTOR_SET).unwrap().file;
-    let ours = |package: &str| package != "apache.rocketmq.v2" || services.contains(&"MessagingService");
-    let files = files.into_iter().filter(|file| ours(file.package()));
-    let found = files.flat_map(|file| file.service).filter(|service| services.contains(&service.name()));
+    let found = files.into_iter().filter(|file| file.package() == package).flat_map(|file| file.service);
+    // RocketMQ's own `Admin` is not served.
+    let found = found.filter(|service| (package, service.name()) != ("apache.rocketmq.v2", "Admin"));
     let methods: Vec<String> =
         found.flat_map(|service| service.method).map(|method| snake(method.name())).collect();
-    assert!(methods.len() >= services.len(), "{services:?}");
+    assert!(!methods.is_empty(), "{package}");
     methods
 }
 
@@ -169,9 +190,20 @@ fn snake(name: &str) -> String {
     letters.collect()
 }
 
-/// A call that is not here was forgotten.
-pub async fn check_named(_: &Secured) {
-    for method in methods_of(&["Admin"]) {
-        assert!(ROWS.iter().any(|row| row.name == method), "{method} has no row");
+/// The action of the audit event of a row.
+fn action(row: &str) -> String {
+    row.replace("change_user", "delete_user").replace("change_role", "delete_role").replace('_', " ")
+}
+
+pub fn table(site: &Site, member: Member) -> Table {
+    Table {
+        name: format!("gRPC administration at {member}"),
+        address: site.secured.cluster.access_point(member).unwrap(),
+        kinds: Kind::ALL,
+        authenticates_once: false,
+        operations: methods_of("ledgermq.admin.v1"),
+        rows: rows(),
+        action,
+        unrecorded: UNRECORDED,
     }
 }

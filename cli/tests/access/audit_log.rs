@@ -9,7 +9,6 @@ use ledgermq_common::audit_log::{Chain, Event, Kind, Outcome};
 use ledgermq_proto::admin as wire;
 use ledgermq_remoting::codes::{request, response};
 
-use crate::Row;
 use crate::cluster::{PATIENCE, SECRET, Secured, Who};
 use crate::effects::{ALICE, is_rejected, succeeds};
 use crate::remoting::{BROKER, ask};
@@ -30,27 +29,6 @@ async fn events(admin: &Admin) -> Vec<Event> {
 async fn awaited(cluster: &Secured, what: &str, is_it: impl Fn(&Event) -> bool) -> Event {
     cluster.until(what, async || events(&cluster.root).await.iter().any(&is_it)).await;
     events(&cluster.root).await.into_iter().find(is_it).unwrap()
-}
-
-/// After every row has been called: a call that needs a permission to change something has left an event.
-pub async fn check_recorded(cluster: &Secured, rows: &[Row]) {
-    const CHANGE_NOTHING: [&str; 6] = [
-        "preview_reset",
-        "plan_members",
-        "show_drain",
-        "show_group_removal",
-        "create_cut",
-        "exchange_rosters",
-    ];
-    let events = events(&cluster.root).await;
-    let changes =
-        |actions: &str| ["Create", "Update", "Delete"].iter().any(|action| actions.contains(action));
-    for row in rows.iter().filter(|row| row.needs.iter().any(|(_, actions)| changes(actions))) {
-        let action = row.name.replace("change_user", "delete_user").replace('_', " ");
-        let is_recorded =
-            events.iter().any(|of| of.kind == Kind::Change && of.action == action && of.by == "alice");
-        assert_eq!(is_recorded, !CHANGE_NOTHING.contains(&row.name), "{action}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

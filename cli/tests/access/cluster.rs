@@ -4,7 +4,7 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use ledgermq::cluster::{Cluster, ClusterPlan, Member, Remoting};
+use ledgermq::cluster::{Cluster, ClusterPlan, Member, Prepared, Remoting};
 use ledgermq_access::signature::grpc_header;
 use ledgermq_client::{Admin, Client, ClientOptions, Credentials};
 use ledgermq_proto::admin as wire;
@@ -52,6 +52,18 @@ pub async fn channel_to(address: &str) -> Channel {
     Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()
 }
 
+/// The rules for resources and their actions.
+pub fn allowing(needs: &[(&str, &str)]) -> Vec<wire::AclEntry> {
+    let entries = needs.iter().map(|(resource, actions)| wire::AclEntry {
+        resource: (*resource).to_owned(),
+        // Any of them is enough.
+        actions: actions.split(',').take(1).map(str::to_owned).collect(),
+        decision: "Allow".to_owned(),
+        ..Default::default()
+    });
+    entries.collect()
+}
+
 pub struct Secured {
     pub cluster: Cluster,
     /// To the first broker.
@@ -63,15 +75,18 @@ pub struct Secured {
 impl Secured {
     /// With the topic `orders`, the consumer group `billing`, and the user alice, who may do nothing.
     pub async fn start() -> Self {
-        Self::start_with(|plan| plan.groups = 2).await
+        Self::start_with(|plan| plan.groups = 2, |_| {}).await
     }
 
     /// The same with one broker and one broker group.
     pub async fn start_small() -> Self {
-        Self::start_with(|plan| plan.brokers = 1).await
+        Self::start_with(|plan| plan.brokers = 1, |_| {}).await
     }
 
-    async fn start_with(change: impl FnOnce(&mut ClusterPlan)) -> Self {
+    pub async fn start_with(
+        change: impl FnOnce(&mut ClusterPlan),
+        configure: impl FnOnce(&Prepared),
+    ) -> Self {
         let files = tempfile::tempdir().unwrap();
         let mut plan = ClusterPlan::new(env!("CARGO_BIN_EXE_ledgermq"), files.path().join("cluster"));
         change(&mut plan);
@@ -79,7 +94,9 @@ impl Secured {
         plan.auto_create_topics = false;
         plan.remoting = Remoting::Free;
         plan.administrator = Who::ROOT.options().credentials;
-        let mut cluster = Cluster::start(plan).unwrap();
+        let prepared = Prepared::new(plan).unwrap();
+        configure(&prepared);
+        let mut cluster = prepared.start().unwrap();
         cluster.wait_ready(PATIENCE).await.unwrap();
         let address = cluster.access_point(Member::Broker(1)).unwrap();
         let channel = channel_to(&address).await;
@@ -96,10 +113,14 @@ impl Secured {
         channel_to(&self.cluster.access_point(member).unwrap()).await
     }
 
+    pub fn setting(&self, member: Member, section: &str, key: &str) -> String {
+        let config = std::fs::read_to_string(self.cluster.config_path(member)).unwrap();
+        config.parse::<toml::Table>().unwrap()[section][key].as_str().unwrap().to_owned()
+    }
+
     /// The `[access]` setting of a member.
     pub fn access_setting(&self, member: Member, key: &str) -> String {
-        let config = std::fs::read_to_string(self.cluster.config_path(member)).unwrap();
-        config.parse::<toml::Table>().unwrap()["access"][key].as_str().unwrap().to_owned()
+        self.setting(member, "access", key)
     }
 
     /// Restarts a member with another `[access]` setting.
@@ -131,14 +152,7 @@ impl Secured {
         if !self.root.list_users(user).await.unwrap().users[0].acl.is_empty() {
             self.change("alice", Change::DeleteAcl(wire::DeleteAcl::default())).await;
         }
-        let entries = needs.iter().map(|(resource, actions)| wire::AclEntry {
-            resource: (*resource).to_owned(),
-            // Any of them is enough.
-            actions: actions.split(',').take(1).map(str::to_owned).collect(),
-            decision: "Allow".to_owned(),
-            ..Default::default()
-        });
-        let entries: Vec<_> = entries.collect();
+        let entries = allowing(needs);
         if !entries.is_empty() {
             self.change("alice", Change::SetAcl(wire::SetAcl { entries })).await;
         }

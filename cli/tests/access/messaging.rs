@@ -1,5 +1,6 @@
 //! The calls of RocketMQ 5 clients, and our own services beside them.
 
+use ledgermq::cluster::Member;
 use ledgermq_proto::messaging::batch_client::BatchClient;
 use ledgermq_proto::messaging::keys_client::KeysClient;
 use ledgermq_proto::messaging::offsets_client::OffsetsClient;
@@ -12,20 +13,22 @@ use ledgermq_proto::rocketmq::{
     self as pb, Code, Resource, Status, pull_message_response, receive_message_response, settings,
 };
 
-use crate::cluster::Secured;
-use crate::{Row, Verdict};
+use crate::administration::methods_of;
+use crate::caller::{Answer, Caller, lost};
+use crate::principals::{Kind, Site};
+use crate::table::{Needs, Row, Table};
 
-const SEND: &[(&str, &str)] = &[("Topic:orders", "Pub")];
-const CONSUME: &[(&str, &str)] = &[("Topic:orders", "Sub"), ("Group:billing", "Sub")];
-const BELONG: &[(&str, &str)] = &[("Group:billing", "Sub")];
-const BROWSE: &[(&str, &str)] = &[("Topic:orders", "Sub,Get")];
+pub const SEND: Needs = &[("Topic:orders", "Pub")];
+pub const CONSUME: Needs = &[("Topic:orders", "Sub"), ("Group:billing", "Sub")];
+pub const BELONG: Needs = &[("Group:billing", "Sub")];
+pub const BROWSE: Needs = &[("Topic:orders", "Sub,Get")];
 
-fn verdict(status: Option<Status>) -> Verdict {
+pub fn verdict(status: Option<Status>) -> Answer {
     let status = status.expect("a status");
-    (status.code == Code::Unauthorized as i32).then_some(status.message)
+    if status.code == Code::Unauthorized as i32 { Err(status.message) } else { Ok(()) }
 }
 
-fn named(name: &str) -> Option<Resource> {
+pub fn named(name: &str) -> Option<Resource> {
     Some(Resource { resource_namespace: String::new(), name: name.to_owned() })
 }
 
@@ -54,70 +57,59 @@ fn soon() -> Option<prost_types::Duration> {
 
 macro_rules! rows {
     ($($client:ident $method:ident $needs:ident $request:expr;)*) => {
-        &[$(Row {
-            name: stringify!($method),
-            needs: $needs,
-            ask: |cluster, who| Box::pin(async move {
-                let mut client = $client::new(cluster.channel.clone());
-                verdict(client.$method(who.request($request)).await.expect("an answer").into_inner().status)
-            }),
-        },)*
-        Row {
-            name: "receive_message",
-            needs: CONSUME,
-            ask: |cluster, who| Box::pin(async move {
-                let request = pb::ReceiveMessageRequest {
-                    group: group(), message_queue: queue(), batch_size: 1, invisible_duration: soon(),
-                    long_polling_timeout: Some(prost_types::Duration::default()), ..Default::default()
-                };
-                let client = &mut MessagingServiceClient::new(cluster.channel.clone());
-                let mut items = client.receive_message(who.request(request)).await.expect("a stream").into_inner();
-                let first = items.message().await.expect("an item").expect("an item").content;
-                assert!(items.message().await.expect("an item").is_some(), "a stream ends with a time");
-                match first {
-                    Some(receive_message_response::Content::Status(status)) => verdict(Some(status)),
-                    other => panic!("{other:?}"),
-                }
-            }),
-        },
-        Row {
-            name: "pull_message",
-            needs: CONSUME,
-            ask: |cluster, who| Box::pin(async move {
-                let request = pb::PullMessageRequest {
-                    group: group(), message_queue: queue(), batch_size: 1, ..Default::default()
-                };
-                let client = &mut MessagingServiceClient::new(cluster.channel.clone());
-                let mut items = client.pull_message(who.request(request)).await.expect("a stream").into_inner();
-                match items.message().await.expect("an item").expect("an item").content {
-                    Some(pull_message_response::Content::Status(status)) => verdict(Some(status)),
-                    other => panic!("{other:?}"),
-                }
-            }),
-        },
-        Row { name: "telemetry of a producer", needs: SEND, ask: |cluster, who| {
-            let publishing = pb::Publishing { topics: topic().into_iter().collect(), ..Default::default() };
-            Box::pin(telemetry(cluster, who, settings::PubSub::Publishing(publishing)))
-        } },
-        Row { name: "telemetry of a consumer", needs: CONSUME, ask: |cluster, who| {
-            let entry = pb::SubscriptionEntry { topic: topic(), expression: None };
-            let subscription =
-                pb::Subscription { group: group(), subscriptions: vec![entry], ..Default::default() };
-            Box::pin(telemetry(cluster, who, settings::PubSub::Subscription(subscription)))
-        } }]
+        fn unary_rows() -> Vec<Row> {
+            vec![$(Row::new(stringify!($method), $needs, |caller| async move {
+                let mut client = $client::new(caller.channel().await?);
+                verdict(client.$method(caller.request($request)).await.map_err(lost)?.into_inner().status)
+            }),)*]
+        }
     };
 }
 
-async fn telemetry(cluster: &Secured, who: crate::Who, pub_sub: settings::PubSub) -> Verdict {
+async fn receive(caller: Caller) -> Answer {
+    let request = pb::ReceiveMessageRequest {
+        group: group(),
+        message_queue: queue(),
+        batch_size: 1,
+        invisible_duration: soon(),
+        long_polling_timeout: Some(prost_types::Duration::default()),
+        ..Default::default()
+    };
+    let client = &mut MessagingServiceClient::new(caller.channel().await?);
+    let mut items = client.receive_message(caller.request(request)).await.map_err(lost)?.into_inner();
+    let first = items.message().await.expect("an item").expect("an item").content;
+    assert!(items.message().await.expect("an item").is_some(), "a stream ends with a time");
+    match first {
+        Some(receive_message_response::Content::Status(status)) => verdict(Some(status)),
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn pull(caller: Caller) -> Answer {
+    let request = pb::PullMessageRequest {
+        group: group(),
+        message_queue: queue(),
+        batch_size: 1,
+        ..Default::default()
+    };
+    let client = &mut MessagingServiceClient::new(caller.channel().await?);
+    let mut items = client.pull_message(caller.request(request)).await.map_err(lost)?.into_inner();
+    match items.message().await.expect("an item").expect("an item").content {
+        Some(pull_message_response::Content::Status(status)) => verdict(Some(status)),
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn telemetry(caller: Caller, pub_sub: settings::PubSub) -> Answer {
     let settings = pb::Settings { pub_sub: Some(pub_sub), ..Default::default() };
     let command = pb::TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
-    let client = &mut MessagingServiceClient::new(cluster.channel.clone());
+    let client = &mut MessagingServiceClient::new(caller.channel().await?);
     let commands = tokio_stream::iter([command]);
-    let mut answers = client.telemetry(who.request(commands)).await.expect("a stream").into_inner();
+    let mut answers = client.telemetry(caller.request(commands)).await.map_err(lost)?.into_inner();
     verdict(answers.message().await.expect("a command").expect("a command").status)
 }
 
-pub const ROWS: &[Row] = rows! {
+rows! {
     MessagingServiceClient query_route SEND_OR_CONSUME
         pb::QueryRouteRequest { topic: topic(), endpoints: None };
     MessagingServiceClient send_message SEND pb::SendMessageRequest { messages: vec![message()] };
@@ -155,17 +147,35 @@ pub const ROWS: &[Row] = rows! {
         CommittedOffsetRequest { group: group(), message_queue: queue() };
     OffsetsClient commit_offset CONSUME
         CommitOffsetRequest { group: group(), message_queue: queue(), offset: 0, last_reset: 0 };
-};
+}
 
-const SEND_OR_CONSUME: &[(&str, &str)] = &[("Topic:orders", "Pub,Sub")];
-const LOOK: &[(&str, &str)] = &[("Topic:orders", "Sub")];
+const SEND_OR_CONSUME: Needs = &[("Topic:orders", "Pub,Sub")];
+const LOOK: Needs = &[("Topic:orders", "Sub")];
 
-/// A call that is not here was forgotten.
-pub async fn check_named(_: &Secured) {
-    let protocols = ["MessagingService", "Batch", "Offsets"];
-    let rows: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
-    for method in crate::administration::methods_of(&protocols) {
-        let is_there = rows.iter().any(|row| row.split(' ').next() == Some(method.as_str()));
-        assert!(is_there, "{method} has no row");
+pub fn table(site: &Site, member: Member) -> Table {
+    let mut rows = unary_rows();
+    rows.extend([
+        Row::new("receive_message", CONSUME, receive),
+        Row::new("pull_message", CONSUME, pull),
+        Row::new("telemetry of a producer", SEND, |caller| {
+            let publishing = pb::Publishing { topics: topic().into_iter().collect(), ..Default::default() };
+            telemetry(caller, settings::PubSub::Publishing(publishing))
+        }),
+        Row::new("telemetry of a consumer", CONSUME, |caller| {
+            let entry = pb::SubscriptionEntry { topic: topic(), expression: None };
+            let subscription =
+                pb::Subscription { group: group(), subscriptions: vec![entry], ..Default::default() };
+            telemetry(caller, settings::PubSub::Subscription(subscription))
+        }),
+    ]);
+    Table {
+        name: format!("gRPC messaging at {member}"),
+        address: site.secured.cluster.access_point(member).unwrap(),
+        kinds: Kind::ALL,
+        authenticates_once: false,
+        operations: [methods_of("apache.rocketmq.v2"), methods_of("ledgermq.messaging.v1")].concat(),
+        rows,
+        action: str::to_owned,
+        unrecorded: &[],
     }
 }

@@ -3,13 +3,16 @@
 use bytes::BytesMut;
 use ledgermq::cluster::Member;
 use ledgermq_access::signature::{ACCESS_KEY, SIGNATURE, remoting_field};
-use ledgermq_remoting::codes::{request, response};
+use ledgermq_remoting::codes::{Answerer, REQUESTS, request, response};
 use ledgermq_remoting::frame::{Frame, decode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Secured, Who};
-use crate::{Row, Verdict};
+use crate::administration::{ADMINISTER, CHANGE_ACCESS, CHANGE_CLUSTER, LOOK_AT_ACCESS, LOOK_AT_CLUSTER};
+use crate::caller::{Answer, Caller, Proof};
+use crate::cluster::{SECRET, Secured, Who};
+use crate::principals::{Kind, Site};
+use crate::table::{Row, Table};
 
 pub type Fields = &'static [(&'static str, &'static str)];
 
@@ -54,9 +57,7 @@ pub async fn ask(
 }
 
 pub async fn connect(cluster: &Secured, port: &str) -> TcpStream {
-    let config = std::fs::read_to_string(cluster.cluster.config_path(Member::Broker(1))).unwrap();
-    let config: toml::Table = config.parse().unwrap();
-    TcpStream::connect(config["listen"][port].as_str().unwrap()).await.unwrap()
+    TcpStream::connect(cluster.setting(Member::Broker(1), "listen", port)).await.unwrap()
 }
 
 pub async fn ask_on(
@@ -66,17 +67,9 @@ pub async fn ask_on(
     fields: &[(&str, &str)],
     body: &str,
 ) -> Frame {
-    let mut frame = Frame::request(code, 1).with_body(body.to_owned());
-    fields.iter().for_each(|(name, value)| frame.ext.set(name, value));
-    if !who.user.is_empty() {
-        frame.ext.set(ACCESS_KEY, who.user);
-        let signature = remoting_field(who.secret, frame.ext.iter(), body.as_bytes());
-        frame.ext.set(SIGNATURE, signature);
-    }
+    let keys = Some((who.user, who.secret)).filter(|_| !who.user.is_empty());
+    stream.write_all(&encoded(keys, code, fields, body)).await.unwrap();
     let mut bytes = BytesMut::new();
-    frame.encode(&mut bytes).unwrap();
-    stream.write_all(&bytes).await.unwrap();
-    bytes.clear();
     loop {
         assert!(stream.read_buf(&mut bytes).await.unwrap() > 0, "{code}: the connection is closed");
         if let Some(answer) = decode(&mut bytes).unwrap() {
@@ -88,44 +81,147 @@ pub async fn ask_on(
     }
 }
 
-pub fn verdict(answer: Frame) -> Verdict {
+fn encoded(keys: Option<(&str, &str)>, code: i32, fields: &[(&str, &str)], body: &str) -> BytesMut {
+    let mut frame = Frame::request(code, 1).with_body(body.to_owned());
+    fields.iter().for_each(|(name, value)| frame.ext.set(name, value));
+    if let Some((user, secret)) = keys {
+        frame.ext.set(ACCESS_KEY, user);
+        let signature = remoting_field(secret, frame.ext.iter(), body.as_bytes());
+        frame.ext.set(SIGNATURE, signature);
+    }
+    let mut bytes = BytesMut::new();
+    frame.encode(&mut bytes).unwrap();
+    bytes
+}
+
+/// Returns the response, unless it rejects the caller.
+pub async fn call(caller: &Caller, code: i32, fields: &[(&str, &str)], body: &str) -> Answer<Frame> {
+    let keys = match &caller.credential.proof {
+        Proof::Password(secret) => Some((caller.credential.name.as_str(), secret.as_str())),
+        _ => None,
+    };
+    let mut wire = caller.wire(async |_| Ok(())).await?;
+    wire.write(&encoded(keys, code, fields, body)).await?;
+    loop {
+        let frame = wire.read(|input| decode(input).unwrap()).await?;
+        if frame.is_answer() {
+            return verdict(frame.clone()).map_or(Ok(frame), Err);
+        }
+    }
+}
+
+/// Why the request was rejected for who sent it.
+pub fn verdict(answer: Frame) -> Option<String> {
     let remark = answer.remark.unwrap_or_default();
-    let is_ours = ["has no permission", "no user is named", "is unknown or disabled"]
-        .iter()
-        .any(|why| remark.contains(why));
+    let reasons = [
+        "has no permission",
+        "no user is named",
+        "is unknown or disabled",
+        "is blocked",
+        "has no role",
+        "authenticate again",
+        "is disabled or deleted",
+    ];
+    let is_ours = reasons.iter().any(|why| remark.contains(why));
     (answer.code == response::NO_PERMISSION && is_ours).then_some(remark)
 }
 
 macro_rules! rows {
     ($($port:ident $code:ident $needs:expr, $fields:expr, $body:expr;)*) => {
-        &[$(Row {
-            name: stringify!($code),
-            needs: $needs,
-            ask: |cluster, who| Box::pin(async move {
-                verdict(ask(cluster, who, $port, request::$code, $fields, $body).await)
-            }),
-        },)*]
+        /// Each with its port.
+        fn rows() -> Vec<(&'static str, Row)> {
+            vec![$(($port, row(stringify!($code), $needs, request::$code, $fields, $body)),)*]
+        }
     };
 }
 
-pub const ROWS: &[Row] = rows! {
+fn row(
+    name: &str,
+    needs: Fields,
+    code: i32,
+    fields: &[(&'static str, &'static str)],
+    body: &'static str,
+) -> Row {
+    let fields = fields.to_vec();
+    Row::new(name, needs, move |caller| {
+        let fields = fields.clone();
+        async move { call(&caller, code, &fields, body).await.map(drop) }
+    })
+}
+
+/// These need a permission to change something, and change nothing.
+const UNRECORDED: &[&str] = &[
+    "DELETE_TOPIC_IN_NAMESRV",
+    "UPDATE_NAMESRV_CONFIG",
+    "TRIGGER_DELETE_FILES",
+    "CLEAN_EXPIRED_CONSUMEQUEUE",
+    "CLEAN_UNUSED_TOPIC",
+    "DELETE_EXPIRED_COMMITLOG",
+    "unsupported",
+];
+
+fn action(row: &str) -> String {
+    let action = match row {
+        "AUTH_CREATE_USER" => "create user",
+        "AUTH_UPDATE_USER" => "update user",
+        "AUTH_DELETE_USER" => "delete user",
+        "AUTH_CREATE_ACL" | "AUTH_UPDATE_ACL" => "set rules of user",
+        "AUTH_DELETE_ACL" => "delete rules of user",
+        // One event for each item.
+        _ => row.trim_end_matches("_LIST"),
+    };
+    action.to_owned()
+}
+
+/// A code without a row counts as an operation unless the port tells a super user that it is not supported.
+pub async fn table(site: &Site, port: &'static str) -> Table {
+    let mut rows = Vec::from_iter(rows().into_iter().filter(|(of, _)| *of == port).map(|(_, row)| row));
+    let mut operations = Vec::new();
+    for known in REQUESTS.iter().filter(|of| (of.answerer == Answerer::NameServer) == (port == NAME_SERVER)) {
+        let is_served = rows.iter().any(|row| row.name == known.name) || {
+            let answer = ask(&site.secured, Who::ROOT, port, known.code, &[], "").await;
+            !answer.remark.is_some_and(|remark| remark.contains("is not supported by LedgerMQ"))
+        };
+        if is_served {
+            operations.push(known.name.to_owned());
+        } else {
+            // What is not supported yet is not for everybody when it is.
+            rows.push(row(&format!("unsupported {}", known.name), ADMINISTER, known.code, &[], ""));
+        }
+    }
+    Table {
+        name: port.to_owned(),
+        address: site.secured.setting(Member::Broker(1), "listen", port),
+        kinds: &[Kind::Password, Kind::Certificate],
+        authenticates_once: false,
+        operations,
+        rows,
+        action,
+        unrecorded: UNRECORDED,
+    }
+}
+
+rows! {
     NAME_SERVER GET_ROUTEINFO_BY_TOPIC &[("Topic:orders", "Pub,Sub,Get")], &[("topic", "orders")], "";
     NAME_SERVER GET_ROUTEINFO_BY_TOPIC &[("Group:shipping", "Sub,Get")], &[("topic", "%RETRY%shipping")], "";
     NAME_SERVER GET_ROUTEINFO_BY_TOPIC &[], &[("topic", "TBW102")], "";
-    NAME_SERVER GET_BROKER_CLUSTER_INFO &[("Cluster:*", "Get")], &[], "";
+    NAME_SERVER GET_BROKER_CLUSTER_INFO LOOK_AT_CLUSTER, &[], "";
     NAME_SERVER GET_ALL_TOPIC_LIST_FROM_NAMESERVER &[("Topic:*", "List")], &[], "";
     NAME_SERVER GET_TOPICS_BY_CLUSTER &[("Topic:*", "List")], &[("cluster", "ledgermq")], "";
     NAME_SERVER GET_SYSTEM_TOPIC_LIST_FROM_NS &[], &[], "";
     NAME_SERVER GET_KV_CONFIG &[], &[], "";
     NAME_SERVER GET_ROUTEINFO_BY_TOPIC &[], &[("topic", "group-1")], "";
     NAME_SERVER GET_UNIT_TOPIC_LIST &[("Topic:*", "List")], &[], "";
-    NAME_SERVER PUT_KV_CONFIG &[("Cluster:*", "Update")], &[("namespace", "n"), ("key", "k"), ("value", "v")], "";
-    NAME_SERVER DELETE_KV_CONFIG &[("Cluster:*", "Update")], &[("namespace", "n"), ("key", "k")], "";
-    NAME_SERVER WIPE_WRITE_PERM_OF_BROKER &[("Cluster:*", "Update")], &[("brokerName", "group-1")], "";
-    NAME_SERVER ADD_WRITE_PERM_OF_BROKER &[("Cluster:*", "Update")], &[("brokerName", "group-1")], "";
-    NAME_SERVER DELETE_TOPIC_IN_NAMESRV &[("Topic:orders", "Delete")], &[("topic", "orders")], "";
-    NAME_SERVER GET_NAMESRV_CONFIG &[("Cluster:*", "Get")], &[], "";
-    NAME_SERVER UPDATE_NAMESRV_CONFIG &[("Cluster:*", "Update")], &[], "";
+    NAME_SERVER GET_HAS_UNIT_SUB_TOPIC_LIST &[("Topic:*", "List")], &[], "";
+    NAME_SERVER GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST &[("Topic:*", "List")], &[], "";
+    NAME_SERVER GET_KVLIST_BY_NAMESPACE &[], &[("namespace", "n")], "";
+    NAME_SERVER PUT_KV_CONFIG CHANGE_CLUSTER, &[("namespace", "n"), ("key", "k"), ("value", "v")], "";
+    NAME_SERVER DELETE_KV_CONFIG CHANGE_CLUSTER, &[("namespace", "n"), ("key", "k")], "";
+    NAME_SERVER WIPE_WRITE_PERM_OF_BROKER CHANGE_CLUSTER, &[("brokerName", "group-1")], "";
+    NAME_SERVER ADD_WRITE_PERM_OF_BROKER CHANGE_CLUSTER, &[("brokerName", "group-1")], "";
+    NAME_SERVER DELETE_TOPIC_IN_NAMESRV &[("Topic:gone", "Delete")], &[("topic", "gone")], "";
+    NAME_SERVER GET_NAMESRV_CONFIG LOOK_AT_CLUSTER, &[], "";
+    NAME_SERVER UPDATE_NAMESRV_CONFIG ADMINISTER, &[], "";
 
     BROKER SEND_MESSAGE_V2 &[("Topic:orders", "Pub")], &sent("orders", "0"), "paid";
     BROKER SEND_MESSAGE_V2 &[("Group:shipping", "Sub")], &sent("%RETRY%shipping", "0"), "paid";
@@ -134,6 +230,7 @@ pub const ROWS: &[Row] = rows! {
     BROKER SEND_BATCH_MESSAGE &[("Topic:orders", "Pub")], &sent("orders", "0"), "paid";
     BROKER SEND_MESSAGE &[("Topic:orders", "Pub")], &[("topic", "orders")], "paid";
     BROKER SEND_REPLY_MESSAGE_V2 &[("Topic:ledgermq_REPLY_TOPIC", "Pub")], &sent("ledgermq_REPLY_TOPIC", "0"), "paid";
+    BROKER SEND_REPLY_MESSAGE &[("Topic:ledgermq_REPLY_TOPIC", "Pub")], &[("topic", "ledgermq_REPLY_TOPIC")], "paid";
     BROKER RECALL_MESSAGE &[("Topic:orders", "Pub")], &[("topic", "orders"), ("recallHandle", "none")], "";
     BROKER END_TRANSACTION &[("Topic:orders", "Pub")], ENDED, "";
 
@@ -163,6 +260,8 @@ pub const ROWS: &[Row] = rows! {
 
     BROKER QUERY_MESSAGE &[("Topic:orders", "Sub,Get")],
         &[("topic", "orders"), ("key", "k"), ("maxNum", "1"), ("beginTimestamp", "0"), ("endTimestamp", "9")], "";
+    BROKER QUERY_CONSUME_QUEUE &[("Topic:orders", "Sub,Get")], OF_QUEUE, "";
+    BROKER RESUME_CHECK_HALF_MESSAGE ADMINISTER, &[("msgId", "none")], "";
     BROKER VIEW_MESSAGE_BY_ID &[], &[("offset", "-1")], "";
     BROKER UPDATE_AND_CREATE_TOPIC &[("Topic:remade", "Create")], REMADE, "";
     BROKER UPDATE_AND_CREATE_TOPIC_LIST &[("Topic:remade", "Create"), ("Topic:listed", "Create")], &[],
@@ -194,27 +293,28 @@ pub const ROWS: &[Row] = rows! {
     BROKER DELETE_SUBSCRIPTIONGROUP &[("Group:remade", "Delete")], OF_TOOL, "";
     BROKER GET_ALL_SUBSCRIPTIONGROUP_CONFIG &[("Group:*", "List")], &[], "";
     BROKER GET_BROKER_CONSUME_STATS &[("Group:*", "List")], &[], "";
-    BROKER GET_PRODUCER_CONNECTION_LIST &[("Cluster:*", "Get")], &[("producerGroup", "p")], "";
-    BROKER GET_ALL_PRODUCER_INFO &[("Cluster:*", "Get")], &[], "";
-    BROKER GET_BROKER_RUNTIME_INFO &[("Cluster:*", "Get")], &[], "";
-    BROKER VIEW_BROKER_STATS_DATA &[("Cluster:*", "Get")], &[("statsName", "n"), ("statsKey", "k")], "";
-    BROKER GET_BROKER_CONFIG &[("Cluster:*", "Get")], &[], "";
-    BROKER UPDATE_BROKER_CONFIG &[("Cluster:*", "Update")], &[], "";
-    BROKER CLEAN_UNUSED_TOPIC &[("Cluster:*", "Update")], &[], "";
+    BROKER GET_PRODUCER_CONNECTION_LIST LOOK_AT_CLUSTER, &[("producerGroup", "p")], "";
+    BROKER GET_ALL_PRODUCER_INFO LOOK_AT_CLUSTER, &[], "";
+    BROKER GET_BROKER_RUNTIME_INFO LOOK_AT_CLUSTER, &[], "";
+    BROKER VIEW_BROKER_STATS_DATA LOOK_AT_CLUSTER, &[("statsName", "n"), ("statsKey", "k")], "";
+    BROKER GET_BROKER_CONFIG LOOK_AT_CLUSTER, &[], "";
+    BROKER UPDATE_BROKER_CONFIG ADMINISTER, &[], "";
+    BROKER CLEAN_UNUSED_TOPIC ADMINISTER, &[], "";
+    BROKER TRIGGER_DELETE_FILES ADMINISTER, &[], "";
+    BROKER CLEAN_EXPIRED_CONSUMEQUEUE ADMINISTER, &[], "";
+    BROKER DELETE_EXPIRED_COMMITLOG ADMINISTER, &[], "";
     BROKER GET_SYSTEM_TOPIC_LIST_FROM_BROKER &[], &[], "";
-    BROKER AUTH_CREATE_USER &[("Cluster:*", "Update")], CAROL, r#"{"password":"carol's secret"}"#;
-    BROKER AUTH_UPDATE_USER &[("Cluster:*", "Update")], CAROL, r#"{"userStatus":"disable"}"#;
-    BROKER AUTH_CREATE_ACL &[("Cluster:*", "Update")], CAROL, ACL;
-    BROKER AUTH_UPDATE_ACL &[("Cluster:*", "Update")], CAROL, ACL;
-    BROKER AUTH_GET_USER &[("Cluster:*", "Get")], CAROL, "";
-    BROKER AUTH_LIST_USER &[("Cluster:*", "Get")], &[], "";
-    BROKER AUTH_GET_ACL &[("Cluster:*", "Get")], CAROL, "";
-    BROKER AUTH_LIST_ACL &[("Cluster:*", "Get")], &[], "";
-    BROKER AUTH_DELETE_ACL &[("Cluster:*", "Update")], CAROL, "";
-    BROKER AUTH_DELETE_USER &[("Cluster:*", "Update")], CAROL, "";
-    // What is not supported yet is not for everybody when it is.
-    BROKER POP_ROLLBACK &[("Cluster:*", "Update")], &[], "";
-};
+    BROKER AUTH_CREATE_USER CHANGE_ACCESS, CAROL, r#"{"password":"carol's secret"}"#;
+    BROKER AUTH_UPDATE_USER CHANGE_ACCESS, CAROL, r#"{"userStatus":"disable"}"#;
+    BROKER AUTH_CREATE_ACL CHANGE_ACCESS, CAROL, ACL;
+    BROKER AUTH_UPDATE_ACL CHANGE_ACCESS, CAROL, ACL;
+    BROKER AUTH_GET_USER LOOK_AT_ACCESS, CAROL, "";
+    BROKER AUTH_LIST_USER LOOK_AT_ACCESS, &[], "";
+    BROKER AUTH_GET_ACL LOOK_AT_ACCESS, CAROL, "";
+    BROKER AUTH_LIST_ACL LOOK_AT_ACCESS, &[], "";
+    BROKER AUTH_DELETE_ACL CHANGE_ACCESS, CAROL, "";
+    BROKER AUTH_DELETE_USER CHANGE_ACCESS, CAROL, "";
+}
 
 const CAROL: Fields = &[("username", "carol"), ("subject", "User:carol"), ("resource", "Topic:orders")];
 const ACL: &str =
@@ -267,7 +367,7 @@ pub const fn sent(topic: &'static str, reconsumed: &'static str) -> [(&'static s
 
 /// Places in the log are numbers that anybody can name: what lies there decides.
 pub async fn check_places(cluster: &Secured) {
-    let alice = Who { user: "alice", secret: crate::SECRET };
+    let alice = Who { user: "alice", secret: SECRET };
     let stored =
         ask(cluster, Who::ROOT, BROKER, request::SEND_MESSAGE_V2, &sent("orders", "0"), "paid").await;
     assert_eq!(stored.code, response::SUCCESS, "{:?}", stored.remark);

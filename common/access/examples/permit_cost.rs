@@ -40,7 +40,7 @@ fn main() {
         for _ in 0..REQUESTS {
             let claim = of_grpc(black_box(&header), TIME).expect("readable").expect("somebody");
             let user = users.authenticate(&Credential::Signature(claim)).expect("right");
-            assert!(users.judge(&user, &send, None).allows());
+            assert!(users.judge(&*user, &send, None).allows());
         }
         println!("{rules} rules: {:?} a request", began.elapsed() / REQUESTS);
     }

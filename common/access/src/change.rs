@@ -33,6 +33,21 @@ pub enum Refusal {
     NoSuchRule,
     #[error("a policy has at most {} rules; use prefixes", RULES_MAX)]
     TooManyRules,
+    #[error("the role does not exist; `ledgermq admin role list` shows the roles")]
+    UnknownRole,
+    #[error("only the members of a built-in role can be changed; create another role, and grant both")]
+    BuiltInRole,
+    #[error("the role has no such rule")]
+    NoSuchRoleRule,
+    #[error(
+        "the role has no such member; to exclude a principal that a prefix or a group includes, grant it the role \
+         blocked"
+    )]
+    NoSuchMember,
+    #[error("a role has at most {} members; use prefixes or groups", crate::role::MEMBERS_MAX)]
+    TooManyMembers,
+    #[error("the limit of {} roles is reached", crate::role::ROLES_MAX)]
+    TooManyRoles,
 }
 
 impl Change {
@@ -53,29 +68,27 @@ impl Change {
                 user.status = status.unwrap_or(user.status);
                 user.secret = secret.unwrap_or(user.secret);
             }
-            Self::SetRules { policy, rules } => {
-                let present = user.rules_mut(policy);
-                for rule in rules {
-                    match present.iter_mut().find(|known| known.resource == rule.resource) {
-                        Some(known) => *known = rule,
-                        None => present.push(rule),
-                    }
-                }
-                if present.len() > RULES_MAX {
-                    return Err(Refusal::TooManyRules);
-                }
-            }
-            Self::DeleteRules { policy, resources } => {
-                let present = user.rules_mut(policy);
-                let count = present.len();
-                present.retain(|rule| !resources.is_empty() && !resources.contains(&rule.resource));
-                if present.len() == count {
-                    return Err(Refusal::NoSuchRule);
-                }
-            }
+            Self::SetRules { policy, rules } => set_rules(user.rules_mut(policy), rules)?,
+            Self::DeleteRules { policy, resources } => delete_rules(user.rules_mut(policy), &resources)?,
         }
         Ok(Some(user))
     }
+}
+
+pub(crate) fn set_rules(present: &mut Vec<Rule>, rules: Vec<Rule>) -> Result<(), Refusal> {
+    for rule in rules {
+        match present.iter_mut().find(|known| known.resource == rule.resource) {
+            Some(known) => *known = rule,
+            None => present.push(rule),
+        }
+    }
+    if present.len() > RULES_MAX { Err(Refusal::TooManyRules) } else { Ok(()) }
+}
+
+pub(crate) fn delete_rules(present: &mut Vec<Rule>, resources: &[Resource]) -> Result<(), Refusal> {
+    let count = present.len();
+    present.retain(|rule| !resources.is_empty() && !resources.contains(&rule.resource));
+    if present.len() == count { Err(Refusal::NoSuchRule) } else { Ok(()) }
 }
 
 #[cfg(test)]

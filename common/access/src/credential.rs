@@ -1,6 +1,7 @@
 //! What a client presents to prove who it is, whatever protocol it arrived by.
 //!
-//! A signature and a password prove the same secret key, so every user can authenticate in both ways.
+//! A signature and a password prove the same secret key, so every user can authenticate in both ways. The last three
+//! kinds of credential prove an external [principal](crate::principal), and [`Users`](crate::Users) does not verify them.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -20,15 +21,31 @@ pub enum Credential<'r> {
     Signature(Claim<'r>),
     Password(Password),
     Token(Token),
+    /// The name in a client certificate that the TLS handshake has verified.
+    Certificate(&'r str),
+    Jwt(Bearer<'r>),
+    /// A [session](crate::session) of the console.
+    Session(Bearer<'r>),
+}
+
+/// The text of a token, which stays out of logs.
+#[derive(Clone, Copy)]
+pub struct Bearer<'r>(pub &'r str);
+
+impl fmt::Debug for Bearer<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Bearer(..)")
+    }
 }
 
 impl Credential<'_> {
-    /// The name that the client claims. It is not authenticated yet.
+    /// The name of the local user that the client claims to be, or nothing. It is not authenticated yet.
     pub fn user(&self) -> &str {
         match self {
             Self::Signature(claim) => claim.user,
             Self::Password(password) => &password.user,
             Self::Token(token) => &token.user,
+            Self::Certificate(_) | Self::Jwt(_) | Self::Session(_) => "",
         }
     }
 
@@ -37,6 +54,9 @@ impl Credential<'_> {
             Self::Signature(_) => "signature",
             Self::Password(_) => "password",
             Self::Token(_) => "token",
+            Self::Certificate(_) => "certificate",
+            Self::Jwt(_) => "oidc",
+            Self::Session(_) => "session",
         }
     }
 }
@@ -88,4 +108,29 @@ pub fn of_basic(authorization: &str) -> Option<Presented<'static>> {
         let user = std::str::from_utf8(&decoded[..colon]).map_err(|_| malformed)?;
         Ok((!user.is_empty()).then(|| Credential::Password(Password::new(user, &decoded[colon + 1..]))))
     })
+}
+
+/// The token in an `authorization` header of the scheme `Bearer` (RFC 6750).
+pub fn bearer_token(authorization: &str) -> Option<&str> {
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("Bearer").then(|| token.trim())
+}
+
+/// Tells the kinds of token apart.
+pub fn of_token(token: &str, now_s: u64) -> Presented<'_> {
+    Ok(Some(match token {
+        _ if is_jwt(token) => Credential::Jwt(Bearer(token)),
+        _ if token.starts_with(crate::session::PREFIX) => Credential::Session(Bearer(token)),
+        _ => Credential::Token(Token::parse(token, now_s)?),
+    }))
+}
+
+/// Whether the text has the shape of a signed JWT: three parts, of which the first is a JSON object in Base64url.
+pub fn is_jwt(text: &str) -> bool {
+    (text.starts_with("ey") || text.starts_with("ew")) && text.split('.').count() == 3
+}
+
+/// A certificate identifies only a client that presents nothing else, so a wrong credential never falls back to it.
+pub fn or_certificate<'r>(presented: Presented<'r>, certificate: Option<&'r str>) -> Presented<'r> {
+    Ok(presented?.or(certificate.map(Credential::Certificate)))
 }

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::resource::{Resource, ResourceKind};
+use crate::resource::{Area, Resource};
+use crate::role::Role;
 use crate::rule::{Actions, Rule};
 use crate::sealed::Keys;
 use crate::user::User;
@@ -27,16 +28,22 @@ fn covers(rule: &Rule, other: &Rule) -> bool {
     names_sources && rule.actions.and(other.actions) == other.actions
 }
 
-/// Whether the user can change users, at least from some address.
-pub fn may_administer(user: &User, cluster: &str) -> bool {
+/// Whether the user can change users and roles, at least from some address.
+pub fn may_administer<'r>(user: &User, roles: impl IntoIterator<Item = &'r Role>, cluster: &str) -> bool {
     let from_anywhere = |rules: &[Rule]| {
         let rules = rules.iter().filter(|rule| rule.allows || rule.sources.is_empty());
         rules.map(|rule| Rule { sources: Vec::new(), ..rule.clone() }).collect()
     };
     let user =
         User { custom: from_anywhere(&user.custom), default: from_anywhere(&user.default), ..user.clone() };
-    let need = Need::of(ResourceKind::Cluster, cluster, Actions::UPDATE);
-    Users::new([&user], &Keys::default()).judge(&user.name, &need, None).allows()
+    let roles = roles.into_iter().filter(|role| role.members.contains(&user.name)).map(|role| Role {
+        name: role.name.clone(),
+        rules: from_anywhere(&role.rules),
+        members: [user.name.clone()].into(),
+    });
+    let users = Users::new([&user], &Keys::default()).with_roles(&Vec::from_iter(roles));
+    let need = Need { name: Some(cluster), ..Need::area(Area::Access, Actions::UPDATE) };
+    users.judge(user.name.as_str(), &need, None).allows()
 }
 
 #[cfg(test)]
@@ -95,7 +102,7 @@ mod tests {
         ] {
             let (name, custom) = ("alice".to_owned(), rules(custom));
             let user = User { name, kind, status, secret: Vec::new(), custom, default: Vec::new() };
-            assert_eq!(may_administer(&user, "bank"), expected, "{user:?}");
+            assert_eq!(may_administer(&user, [], "bank"), expected, "{user:?}");
         }
     }
 }

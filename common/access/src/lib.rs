@@ -11,13 +11,14 @@
 //! | Module | What lives there |
 //! |---|---|
 //! | [`user`] | a user with its rules, as it is stored |
+//! | [`principal`], [`role`] | who makes a request, and the rules that several of them share |
 //! | [`rule`], [`resource`], [`source`] | what a rule says, for what, and for whom |
 //! | [`subject`] | rules for the subjects of devices |
 //! | [`change`] | what administrators do to a user |
 //! | [`effect`] | the changes that a leader rejects for what they would do |
 //! | [`users`] | all of them, made ready to judge requests |
 //! | [`credential`] | what a client presents: a signature, a password or a token |
-//! | [`token`] | bearer tokens that every node can verify |
+//! | [`token`], [`session`] | bearer tokens that every node can verify |
 //! | [`scram`] | the exchange by which a client proves its secret without sending it |
 //! | [`signature`] | how gRPC and remoting clients sign |
 //! | [`sealed`] | secrets as they are stored |
@@ -29,19 +30,23 @@
 //!
 //! | Order | |
 //! |---|---|
-//! | 1 | policy `Custom`; `Default` only where nothing of it fits |
+//! | 1 | policy `Custom` and the principal's roles; `Default` only where nothing of them fits |
 //! | 2 | the literal name; then the longest prefix; then every name of the type (`Topic:*`); then `*` |
 //!
-//! A user has one rule for each resource in a policy, so no two are equal in this order. If none fits, the answer
-//! is no.
+//! A policy or a role has one rule for each resource, so no two of its rules are equal in this order. If `Custom` and
+//! the roles disagree, a Deny wins. If no rule fits, the answer is no.
 
 pub mod change;
 pub mod credential;
 pub mod effect;
+pub mod principal;
 pub mod resource;
+pub mod role;
 pub mod rule;
+mod rule_index;
 pub mod scram;
 pub mod sealed;
+pub mod session;
 pub mod signature;
 pub mod source;
 pub mod subject;
@@ -51,7 +56,9 @@ pub mod users;
 
 pub use change::{Change, Refusal};
 pub use credential::{Credential, Malformed, Password, Presented};
-pub use resource::{Pattern, Resource, ResourceKind};
+pub use principal::{Identity, Principal};
+pub use resource::{Area, Pattern, Resource, ResourceKind};
+pub use role::{Role, RoleChange};
 pub use rule::{Actions, Rule};
 pub use sealed::{KeyError, Keys};
 pub use signature::Claim;
@@ -59,7 +66,7 @@ pub use source::Source;
 pub use subject::SubjectNeed;
 pub use token::Token;
 pub use user::{PolicyKind, User, UserKind, UserStatus, check_name, check_secret};
-pub use users::{AUDIT_TOPIC, Denied, Judgement, Need, Users};
+pub use users::{AUDIT_TOPIC, Denied, Holder, Judgement, Need, Users};
 
 /// A text that is none of what it should be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

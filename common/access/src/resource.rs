@@ -9,7 +9,7 @@ const NAME_BYTES_MAX: usize = 255;
 
 names! {
     /// What a permission can be for.
-    ResourceKind, "resource type", "the type must be Cluster, Namespace, Topic, Group, TransactionalId or Mqtt" {
+    ResourceKind, "resource type", "the type must be Cluster, Namespace, Topic, Group, TransactionalId, Mqtt or Admin" {
         2 Cluster "Cluster",
         3 Namespace "Namespace",
         4 Topic "Topic",
@@ -17,6 +17,20 @@ names! {
         6 TransactionalId "TransactionalId",
         /// The name is a filter of subjects ([`crate::subject`]).
         7 Subject "Mqtt",
+        /// The name is an [`Area`].
+        8 Admin "Admin",
+    }
+}
+
+names! {
+    /// A part of what a rule for the cluster allows.
+    Area, "Admin resource", "it must be cluster, access, audit, backup or *" {
+        /// Replicas, broker groups, quotas, transactions and MQTT sessions.
+        1 Cluster "cluster",
+        /// Users, roles and their rules.
+        2 Access "access",
+        3 Audit "audit",
+        4 Backup "backup",
     }
 }
 
@@ -62,6 +76,9 @@ impl Resource {
         let pattern = match (name, is_prefix) {
             ("", true) => Pattern::Any,
             ("", false) => return Err(illegal("the name is missing")),
+            _ if kind == ResourceKind::Admin => {
+                Pattern::Literal(Area::parse(if is_prefix { text } else { name })?.as_str().to_owned())
+            }
             (prefix, true) => Pattern::Prefix(prefix.to_owned()),
             (name, false) => Pattern::Literal(name.to_owned()),
         };

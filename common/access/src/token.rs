@@ -18,22 +18,27 @@ const VERSION: &str = "lmq1";
 /// A token that has not expired. Its tag is not verified yet.
 pub struct Token {
     pub(crate) user: String,
+    pub expires_s: u64,
     signed: String,
     tag: Vec<u8>,
 }
 
 impl Token {
     pub fn parse(text: &str, now_s: u64) -> Result<Self, Malformed> {
-        let (token, expires_s) = Self::split(text).ok_or(Malformed("this is not a LedgerMQ token"))?;
-        if now_s < expires_s { Ok(token) } else { Err(Malformed("the token has expired; request a new one")) }
+        let token = Self::split(text).ok_or(Malformed("this is not a LedgerMQ token, and not a JWT"))?;
+        if now_s < token.expires_s {
+            Ok(token)
+        } else {
+            Err(Malformed("the token has expired; request a new one"))
+        }
     }
 
-    fn split(text: &str) -> Option<(Self, u64)> {
+    fn split(text: &str) -> Option<Self> {
         let (signed, tag) = text.rsplit_once('.')?;
         let (user, expires_s) = signed.strip_prefix(VERSION)?.strip_prefix('.')?.split_once('.')?;
         let user = String::from_utf8(BASE64.decode(user).ok()?).ok()?;
-        let token = Self { user, signed: signed.to_owned(), tag: BASE64.decode(tag).ok()? };
-        Some((token, expires_s.parse().ok()?))
+        let (expires_s, tag) = (expires_s.parse().ok()?, BASE64.decode(tag).ok()?);
+        Some(Self { user, expires_s, signed: signed.to_owned(), tag })
     }
 
     /// Compares in constant time.

@@ -1,9 +1,8 @@
-//! All users, made ready to judge requests: secrets are opened and rules can be found by name.
+//! All users and roles, made ready to judge requests: secrets are opened and rules can be found by name.
 //!
 //! Both together take less than three microseconds, so nothing is remembered between requests, and a change counts from
 //! the next one on.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::net::IpAddr;
@@ -14,8 +13,11 @@ use ring::hmac;
 use subtle::ConstantTimeEq as _;
 
 use crate::credential::{Credential, digest_of};
-use crate::resource::{Pattern, ResourceKind};
+use crate::principal::Principal;
+use crate::resource::{Area, Pattern, ResourceKind};
+use crate::role::{BLOCKED, Role};
 use crate::rule::{Actions, Rule};
+use crate::rule_index::{Roles, Rules};
 use crate::scram::Proof;
 use crate::sealed::Keys;
 use crate::signature::{key_of, tag};
@@ -31,6 +33,8 @@ pub struct Need<'r> {
     pub kind: ResourceKind,
     /// `None`: all there are.
     pub name: Option<&'r str>,
+    /// For the cluster: a rule for this part of it also decides.
+    pub area: Option<Area>,
     pub actions: Actions,
     /// Each of these is also evaluated alone, and suffices if it is allowed. Otherwise the first rule that
     /// matches any of `actions` decides, so a Deny of one of them rejects the request.
@@ -50,11 +54,16 @@ impl<'r> Need<'r> {
         Self {
             kind,
             name: None,
+            area: None,
             actions,
             sufficient: Actions::NONE,
             legacy: Actions::NONE,
             of_all_subjects: false,
         }
+    }
+
+    pub const fn area(area: Area, actions: Actions) -> Self {
+        Self { area: Some(area), ..Self::every(ResourceKind::Cluster, actions) }
     }
 
     /// For a request that is a step of one of these actions, such as the route lookup before a send. A Deny of
@@ -78,16 +87,26 @@ impl fmt::Display for Need<'_> {
 #[error("the user is unknown or disabled, or the secret key is wrong")]
 pub struct Denied;
 
+/// What a rule belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Holder<'u> {
+    Policy(PolicyKind),
+    Role(&'u str),
+}
+
 /// Whether something is allowed, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judgement<'u> {
     SuperUser,
-    Rule(PolicyKind, &'u Rule),
+    Rule(Holder<'u>, &'u Rule),
     NoRule,
     /// No rule names the [`AUDIT_TOPIC`].
     Reserved,
     Disabled,
     UnknownUser,
+    Blocked,
+    /// An external principal has no rules but those of its roles.
+    NoRole,
 }
 
 impl Judgement<'_> {
@@ -95,7 +114,12 @@ impl Judgement<'_> {
         match self {
             Self::SuperUser => true,
             Self::Rule(_, rule) => rule.allows,
-            Self::NoRule | Self::Reserved | Self::Disabled | Self::UnknownUser => false,
+            Self::NoRule
+            | Self::Reserved
+            | Self::Disabled
+            | Self::UnknownUser
+            | Self::Blocked
+            | Self::NoRole => false,
         }
     }
 
@@ -109,7 +133,8 @@ impl fmt::Display for Judgement<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SuperUser => f.write_str("a super user may do everything"),
-            Self::Rule(policy, rule) => {
+            Self::Rule(Holder::Role(role), rule) => write!(f, "rule of role {role}: {rule}"),
+            Self::Rule(Holder::Policy(policy), rule) => {
                 write!(f, "rule of policy {}: {rule}", policy.as_str())?;
                 if rule.is_legacy && rule.creates_without_updating() {
                     f.write_str("; it predates feature level 4, so Create also changes what exists")?;
@@ -125,15 +150,19 @@ impl fmt::Display for Judgement<'_> {
             }
             Self::Disabled => f.write_str("the user is disabled"),
             Self::UnknownUser => f.write_str("the user does not exist"),
+            Self::Blocked => write!(f, "it has the role {BLOCKED}"),
+            Self::NoRole => f.write_str("it has no role"),
         }
     }
 }
 
-#[derive(Debug)]
+/// A clone shares the prepared users and roles.
+#[derive(Debug, Clone)]
 pub struct Users {
-    known: HashMap<String, Known>,
+    known: HashMap<Arc<str>, Arc<Known>>,
+    roles: Arc<Roles>,
     /// Checked for unknown names, so that they take as long as known ones.
-    nobody: Verifier,
+    nobody: Arc<Verifier>,
     /// The topics that store subjects, each with a filter that matches all of them.
     device_topics: HashMap<String, String>,
 }
@@ -172,6 +201,7 @@ impl Verifier {
             }
             Credential::Password(password) => self.password_digest.as_ref().ct_eq(password.digest.as_ref()),
             Credential::Token(token) => u8::from(token.is_signed_by(&self.token_key)).into(),
+            Credential::Certificate(_) | Credential::Jwt(_) | Credential::Session(_) => 0.into(),
         })
     }
 }
@@ -185,35 +215,53 @@ struct Known {
     verifier: Option<Verifier>,
     custom: Rules,
     default: Rules,
-    /// The rules for subjects, of both policies.
-    subjects: Vec<(PolicyKind, Rule)>,
 }
 
 impl Users {
     pub fn new<'u>(users: impl IntoIterator<Item = &'u User>, keys: &Keys) -> Self {
-        let known = users.into_iter().map(|user| {
-            let opened = keys.open(&user.name, &user.secret).zip(keys.token_key(&user.secret));
-            let known = Known {
-                name: Arc::from(user.name.as_str()),
-                kind: user.kind,
-                is_enabled: user.status == UserStatus::Enabled,
-                verifier: opened.map(|(secret, token_key)| Verifier::new(&secret, token_key)),
-                custom: Rules::new(&user.custom),
-                default: Rules::new(&user.default),
-                subjects: [PolicyKind::Custom, PolicyKind::Default]
-                    .into_iter()
-                    .flat_map(|policy| user.rules(policy).iter().map(move |rule| (policy, rule)))
-                    .filter(|(_, rule)| rule.resource.kind == Some(ResourceKind::Subject))
-                    .map(|(policy, rule)| (policy, rule.clone()))
-                    .collect(),
-            };
-            (user.name.clone(), known)
-        });
-        Self {
-            known: known.collect(),
-            nobody: Verifier::new(b"nobody", hmac::Key::new(hmac::HMAC_SHA256, b"nobody")),
+        let mut all = Self {
+            known: HashMap::new(),
+            roles: Arc::default(),
+            nobody: Arc::new(Verifier::new(b"nobody", hmac::Key::new(hmac::HMAC_SHA256, b"nobody"))),
             device_topics: HashMap::new(),
-        }
+        };
+        users.into_iter().for_each(|user| all.set(user, keys));
+        all
+    }
+
+    /// Adds a user, or replaces the one of that name.
+    pub fn set(&mut self, user: &User, keys: &Keys) {
+        let opened = keys.open(&user.name, &user.secret).zip(keys.token_key(&user.secret));
+        let known = Known {
+            name: Arc::from(user.name.as_str()),
+            kind: user.kind,
+            is_enabled: user.status == UserStatus::Enabled,
+            verifier: opened.map(|(secret, token_key)| Verifier::new(&secret, token_key)),
+            custom: Rules::new(&user.custom),
+            default: Rules::new(&user.default),
+        };
+        self.known.insert(Arc::clone(&known.name), Arc::new(known));
+    }
+
+    pub fn remove(&mut self, user: &str) {
+        self.known.remove(user);
+    }
+
+    /// Replaces all roles.
+    #[must_use]
+    pub fn with_roles<'r>(self, roles: impl IntoIterator<Item = &'r Role>) -> Self {
+        Self { roles: Arc::new(Roles::new(roles)), ..self }
+    }
+
+    pub fn roles_of<'r>(&self, who: impl Into<Principal<'r>>) -> BTreeSet<&str> {
+        self.roles.of(who.into()).map(|(name, _)| name).collect()
+    }
+
+    /// Whether a rule needs [`Self::with_device_topics`].
+    pub fn limit_topics(&self) -> bool {
+        let of_users = self.known.values().flat_map(|known| [&known.custom, &known.default]);
+        let sets = of_users.chain(self.roles.all.iter().map(|(_, rules)| rules));
+        sets.flat_map(|rules| &rules.subjects).any(Rule::limits_topics)
     }
 
     /// Applies the Deny rules for subjects to these topics, too. The default topic may have any subject, and each
@@ -222,6 +270,11 @@ impl Users {
     pub fn with_device_topics(self, default: &str, bound: impl IntoIterator<Item = String>) -> Self {
         let bound = bound.into_iter().map(|topic| (topic.clone(), format!("{topic}/#")));
         Self { device_topics: bound.chain([(default.to_owned(), "#".to_owned())]).collect(), ..self }
+    }
+
+    #[must_use]
+    pub fn without_device_topics(self) -> Self {
+        Self { device_topics: HashMap::new(), ..self }
     }
 
     pub fn has_device_topics(&self) -> bool {
@@ -248,7 +301,7 @@ impl Users {
     }
 
     pub fn enabled(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.known.values().filter(|known| known.is_enabled).map(|known| &known.name)
+        self.known.keys().filter(|name| self.is_enabled(&***name))
     }
 
     /// Also if it was encrypted again.
@@ -261,8 +314,13 @@ impl Users {
         self.known.contains_key(user)
     }
 
-    pub fn is_enabled(&self, user: &str) -> bool {
-        self.known.get(user).is_some_and(|known| known.is_enabled)
+    pub fn is_enabled<'r>(&self, who: impl Into<Principal<'r>>) -> bool {
+        self.exclusion(who.into()).is_none()
+    }
+
+    /// Why the principal may do nothing at all.
+    pub fn exclusion(&self, who: Principal<'_>) -> Option<Judgement<'static>> {
+        self.standing(who).err()
     }
 
     /// Returns the name of the user that the credential proves.
@@ -271,7 +329,9 @@ impl Users {
         let verifier = known.and_then(|known| known.verifier.as_ref());
         let is_right = verifier.unwrap_or(&self.nobody).accepts(credential);
         match known {
-            Some(known) if is_right && known.is_enabled && verifier.is_some() => Ok(Arc::clone(&known.name)),
+            Some(known) if is_right && self.is_enabled(&*known.name) && verifier.is_some() => {
+                Ok(Arc::clone(&known.name))
+            }
             _ => Err(Denied),
         }
     }
@@ -281,7 +341,7 @@ impl Users {
         let known = self.known.get(proof.user());
         let verifier = known.and_then(|known| known.verifier.as_ref());
         match (known, proof.verify(&verifier.unwrap_or(&self.nobody).secret)) {
-            (Some(known), Some(last_message)) if known.is_enabled && verifier.is_some() => {
+            (Some(known), Some(last_message)) if self.is_enabled(&*known.name) && verifier.is_some() => {
                 Ok((Arc::clone(&known.name), last_message))
             }
             _ => Err(Denied),
@@ -294,162 +354,145 @@ impl Users {
         Some(crate::token::issue(&verifier.token_key, user, expires_s))
     }
 
-    pub fn judge(&self, user: &str, need: &Need<'_>, from: Option<IpAddr>) -> Judgement<'_> {
-        let Some(known) = self.known.get(user) else { return Judgement::UnknownUser };
-        if !known.is_enabled {
-            return Judgement::Disabled;
-        }
-        if known.kind == UserKind::Super {
-            return Judgement::SuperUser;
-        }
+    pub fn judge<'r>(
+        &self,
+        who: impl Into<Principal<'r>>,
+        need: &Need<'_>,
+        from: Option<IpAddr>,
+    ) -> Judgement<'_> {
+        let who = who.into();
+        let own = match self.standing(who) {
+            Ok(Some(known)) if known.kind == UserKind::Super => return Judgement::SuperUser,
+            Ok(own) => own,
+            Err(excluded) => return excluded,
+        };
         if let Some(topic) = need.name.filter(|_| need.of_all_subjects)
-            && let Some(denied) = self.subject_deny(user, (topic, None), need.actions, from)
+            && let Some(denied) = self.subject_deny(who, (topic, None), need.actions, from)
         {
             return denied;
         }
-        let decided = known.judge(need, from);
+        let decide = |actions| self.decide(who, own, &Need { actions, ..*need }, from);
+        let decided = decide(need.actions);
         if decided.allows() {
             return decided;
         }
-        let formerly = known.judge(&Need { actions: need.legacy, ..*need }, from);
-        if matches!(formerly, Judgement::Rule(_, Rule { allows: true, is_legacy: true, .. })) {
+        let formerly = decide(need.legacy);
+        let is_denied_by_role = matches!(decided, Judgement::Rule(Holder::Role(_), _));
+        if matches!(formerly, Judgement::Rule(_, Rule { allows: true, is_legacy: true, .. }))
+            && !is_denied_by_role
+        {
             return formerly;
         }
-        let mut alone = need.sufficient.each().map(|actions| known.judge(&Need { actions, ..*need }, from));
-        alone.find(|judged| judged.allows()).unwrap_or(decided)
+        need.sufficient.each().map(decide).find(|judged| judged.allows()).unwrap_or(decided)
     }
 
     /// A Deny rule for the subject or for its topic wins. Otherwise an Allow rule for either suffices, so a device
     /// needs no permission on the topic, which would give it every subject through the other protocols.
-    pub fn judge_subject(&self, user: &str, need: &SubjectNeed<'_>, from: Option<IpAddr>) -> Judgement<'_> {
-        let of_topic = self.judge(user, &Need::of(ResourceKind::Topic, need.topic, need.actions), from);
+    pub fn judge_subject<'r>(
+        &self,
+        who: impl Into<Principal<'r>>,
+        need: &SubjectNeed<'_>,
+        from: Option<IpAddr>,
+    ) -> Judgement<'_> {
+        let who = who.into();
+        let of_topic = self.judge(who, &Need::of(ResourceKind::Topic, need.topic, need.actions), from);
         if !matches!(of_topic, Judgement::NoRule | Judgement::Rule(_, Rule { allows: true, .. })) {
             return of_topic;
         }
-        let device = Device { user, client_id: need.client_id };
-        let rules = self.subject_rules(user, need.actions, from);
+        let device = Device { user: who.short_name(), client_id: need.client_id };
+        let rules = self.subject_rules(who, need.actions, from);
         let covering = rules.filter(|(_, _, filter)| device.covers(filter, need.subject));
         let deciding = covering.min_by_key(|(_, rule, _)| rule.allows);
-        deciding.map_or(of_topic, |(policy, rule, _)| Judgement::Rule(policy, rule))
+        deciding.map_or(of_topic, |(holder, rule, _)| Judgement::Rule(holder, rule))
     }
 
     /// Whether a Deny rule may apply to one of the subjects that a filter matches.
-    pub fn denies_part_of(&self, user: &str, need: &SubjectNeed<'_>, from: Option<IpAddr>) -> bool {
-        let device = Device { user, client_id: need.client_id };
-        let mut rules = self.subject_rules(user, need.actions, from);
+    pub fn denies_part_of<'r>(
+        &self,
+        who: impl Into<Principal<'r>>,
+        need: &SubjectNeed<'_>,
+        from: Option<IpAddr>,
+    ) -> bool {
+        let who = who.into();
+        let device = Device { user: who.short_name(), client_id: need.client_id };
+        let mut rules = self.subject_rules(who, need.actions, from);
         rules.any(|(_, rule, filter)| !rule.allows && device.overlaps(filter, need.subject))
     }
 
     /// The Deny rule that keeps other protocols from a subject in a topic or, without `subject`, from one that the
     /// topic may store.
-    pub fn subject_deny(
+    pub fn subject_deny<'r>(
         &self,
-        user: &str,
+        who: impl Into<Principal<'r>>,
         (topic, subject): (&str, Option<&str>),
         actions: Actions,
         from: Option<IpAddr>,
     ) -> Option<Judgement<'_>> {
-        let (device, stored) = (Device { user, client_id: "" }, self.device_topics.get(topic)?);
-        let mut rules = self.subject_rules(user, actions, from).filter(|(_, rule, _)| rule.limits_topics());
-        let (policy, rule, _) =
+        let (who, stored) = (who.into(), self.device_topics.get(topic)?);
+        let device = Device { user: who.short_name(), client_id: "" };
+        let mut rules = self.subject_rules(who, actions, from).filter(|(_, rule, _)| rule.limits_topics());
+        let (holder, rule, _) =
             rules.find(|(_, _, filter)| device.overlaps(filter, subject.unwrap_or(stored)))?;
-        Some(Judgement::Rule(policy, rule))
+        Some(Judgement::Rule(holder, rule))
     }
 
-    fn subject_rules<'u>(
+    /// Fails for a principal that may do nothing at all. An external one has no user.
+    fn standing(&self, who: Principal<'_>) -> Result<Option<&Known>, Judgement<'static>> {
+        let mut roles = self.roles.of(who).peekable();
+        let has_role = roles.peek().is_some();
+        match self.known.get(who.name) {
+            Some(known) if !known.is_enabled => Err(Judgement::Disabled),
+            _ if roles.any(|(name, _)| name == BLOCKED) => Err(Judgement::Blocked),
+            Some(known) => Ok(Some(known)),
+            None if !who.is_external() => Err(Judgement::UnknownUser),
+            None if has_role => Ok(None),
+            None => Err(Judgement::NoRole),
+        }
+    }
+
+    fn decide<'u>(
         &'u self,
-        user: &str,
-        actions: Actions,
+        who: Principal<'_>,
+        own: Option<&'u Known>,
+        need: &Need<'_>,
         from: Option<IpAddr>,
-    ) -> impl Iterator<Item = (PolicyKind, &'u Rule, &'u str)> + use<'u> {
-        let known = self.known.get(user).filter(|known| known.kind != UserKind::Super);
-        let rules = known.into_iter().flat_map(|known| &known.subjects);
-        rules.filter(move |(_, rule)| rule.fits(actions, from)).map(|(policy, rule)| {
-            let filter = if let Pattern::Literal(filter) = &rule.resource.pattern { filter } else { "#" };
-            (*policy, rule, filter)
-        })
-    }
-}
-
-impl Known {
-    fn judge(&self, need: &Need<'_>, from: Option<IpAddr>) -> Judgement<'_> {
-        let policies = [(PolicyKind::Custom, &self.custom), (PolicyKind::Default, &self.default)];
+    ) -> Judgement<'u> {
         let is_reserved = need.kind == ResourceKind::Topic && need.name == Some(AUDIT_TOPIC);
         let counts = |rule: &&Rule| {
             !is_reserved || !rule.allows || matches!(rule.resource.pattern, Pattern::Literal(_))
         };
-        let mut decided = policies.into_iter().filter_map(|(policy, rules)| {
-            Some(Judgement::Rule(policy, rules.first(need, from).filter(counts)?))
-        });
-        decided.next().unwrap_or(if is_reserved { Judgement::Reserved } else { Judgement::NoRule })
-    }
-}
-
-/// The rules of one policy.
-#[derive(Debug, Default)]
-struct Rules {
-    cluster: ByName,
-    namespace: ByName,
-    topic: ByName,
-    group: ByName,
-    transactional_id: ByName,
-    everything: Option<Rule>,
-}
-
-/// Those for one type of resource.
-#[derive(Debug, Default)]
-struct ByName {
-    literal: HashMap<String, Rule>,
-    prefixed: HashMap<String, Rule>,
-    /// Of the prefixes, in bytes; the longest first.
-    lengths: BTreeSet<Reverse<usize>>,
-    any: Option<Rule>,
-}
-
-impl Rules {
-    fn new(rules: &[Rule]) -> Self {
-        let mut all = Self::default();
-        for rule in rules.iter().cloned() {
-            let Some(kind) = rule.resource.kind else {
-                all.everything = Some(rule);
-                continue;
-            };
-            let of_kind = match kind {
-                ResourceKind::Cluster => &mut all.cluster,
-                ResourceKind::Namespace => &mut all.namespace,
-                ResourceKind::Topic => &mut all.topic,
-                ResourceKind::Group => &mut all.group,
-                ResourceKind::TransactionalId => &mut all.transactional_id,
-                ResourceKind::Subject => continue,
-            };
-            match rule.resource.pattern.clone() {
-                Pattern::Literal(name) => drop(of_kind.literal.insert(name, rule)),
-                Pattern::Prefix(prefix) => {
-                    of_kind.lengths.insert(Reverse(prefix.len()));
-                    of_kind.prefixed.insert(prefix, rule);
-                }
-                Pattern::Any => of_kind.any = Some(rule),
-            }
-        }
-        all
-    }
-
-    fn first(&self, need: &Need<'_>, from: Option<IpAddr>) -> Option<&Rule> {
-        let of_kind = match need.kind {
-            ResourceKind::Cluster => &self.cluster,
-            ResourceKind::Namespace => &self.namespace,
-            ResourceKind::Topic => &self.topic,
-            ResourceKind::Group => &self.group,
-            ResourceKind::TransactionalId => &self.transactional_id,
-            ResourceKind::Subject => return None,
+        let first = |(holder, rules): (Holder<'u>, &'u Rules)| {
+            Some(Judgement::Rule(holder, rules.first(need, from).filter(counts)?))
         };
-        let name = need.name;
-        let literal = name.and_then(|name| of_kind.literal.get(name));
-        let prefixed = of_kind.lengths.iter().filter_map(|Reverse(length)| {
-            // A prefix that ends within a character is none of this name.
-            name.and_then(|name| name.get(..*length)).and_then(|prefix| of_kind.prefixed.get(prefix))
-        });
-        let mut rules = literal.into_iter().chain(prefixed).chain(&of_kind.any).chain(&self.everything);
-        rules.find(|rule| rule.fits(need.actions, from))
+        let decided = self.rule_sets(who, own).filter_map(first).min_by_key(|judged| judged.allows());
+        let decided = decided.or_else(|| first((Holder::Policy(PolicyKind::Default), &own?.default)));
+        decided.unwrap_or(if is_reserved { Judgement::Reserved } else { Judgement::NoRule })
+    }
+
+    /// The policy `Custom` and the roles.
+    fn rule_sets<'u>(
+        &'u self,
+        who: Principal<'_>,
+        own: Option<&'u Known>,
+    ) -> impl Iterator<Item = (Holder<'u>, &'u Rules)> {
+        let custom = own.map(|own| (Holder::Policy(PolicyKind::Custom), &own.custom));
+        custom.into_iter().chain(self.roles.of(who).map(|(name, rules)| (Holder::Role(name), rules)))
+    }
+
+    fn subject_rules<'u>(
+        &'u self,
+        who: Principal<'_>,
+        actions: Actions,
+        from: Option<IpAddr>,
+    ) -> impl Iterator<Item = (Holder<'u>, &'u Rule, &'u str)> {
+        let own = self.known.get(who.name).map(Arc::as_ref);
+        let is_super = own.is_some_and(|own| own.kind == UserKind::Super);
+        let default = own.map(|own| (Holder::Policy(PolicyKind::Default), &own.default));
+        let sets = self.rule_sets(who, own).chain(default).filter(move |_| !is_super);
+        let rules = sets.flat_map(|(holder, rules)| rules.subjects.iter().map(move |rule| (holder, rule)));
+        rules.filter(move |(_, rule)| rule.fits(actions, from)).map(|(holder, rule)| {
+            let filter = if let Pattern::Literal(filter) = &rule.resource.pattern { filter } else { "#" };
+            (holder, rule, filter)
+        })
     }
 }

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use ledgermq_access::rule::parse_decision;
 use ledgermq_access::{
-    Actions, Judgement, Keys, Need, Resource, ResourceKind, Rule, Source, SubjectNeed, User, UserKind,
-    UserStatus, Users,
+    Actions, Area, Judgement, Keys, Need, Principal, Resource, ResourceKind, Role, Rule, Source, SubjectNeed,
+    User, UserKind, UserStatus, Users,
 };
 use proptest::prelude::*;
 
@@ -221,5 +221,84 @@ fn a_legacy_rule_keeps_what_it_allowed() {
         );
         assert!(allows(&read("Topic:window")) && allows(&read("Topic:orders")));
         assert!(!allows(&need("Topic:orders", "Update")));
+    }
+}
+
+fn role(name: &str, rules: &[&str], members: &[&str]) -> Role {
+    let members = members.iter().map(|member| (*member).to_owned()).collect();
+    Role { name: name.to_owned(), rules: rules.iter().map(|text| rule(text)).collect(), members }
+}
+
+#[test]
+fn a_deny_of_any_role_wins_and_the_default_policy_comes_last() {
+    let roles = [
+        role(
+            "shop",
+            &["Topic:* Pub Deny", "Topic:orders Pub Allow", "Topic:a Sub Allow"],
+            &["alice", "cert:shop-*"],
+        ),
+        role("contractors", &["Topic:ord* All Deny"], &["oidc-group:contractors"]),
+        role(
+            "staff",
+            &["Topic:orders Pub Allow", "Mqtt:d/${user}/# Pub Allow"],
+            &["oidc-group:staff", "cert:d-1"],
+        ),
+        role("blocked", &[], &["cert:shop-7", "oidc-group:left"]),
+    ];
+    let users =
+        Users::new([&alice(&["Topic:b Pub Allow"], &["* All Deny"])], &Keys::default()).with_roles(&roles);
+    for (name, groups, resource, action, expected) in [
+        ("alice", "", "Topic:orders", "Pub", "rule of role shop: Topic:orders Pub Allow"),
+        ("alice", "", "Topic:b", "Pub", "rule of role shop: Topic:* Pub Deny"),
+        ("alice", "", "Topic:b", "Sub", "rule of policy Default: * All Deny"),
+        ("oidc:alice", "", "Topic:orders", "Pub", "it has no role"),
+        ("cert:shop-1", "", "Topic:a", "Sub", "rule of role shop: Topic:a Sub Allow"),
+        ("cert:shop-1", "", "Topic:b", "Sub", "no rule matches"),
+        ("cert:shop-7", "", "Topic:a", "Sub", "it has the role blocked"),
+        ("oidc:shop-1", "", "Topic:a", "Sub", "it has no role"),
+        ("oidc:bob", "staff", "Topic:orders", "Pub", "rule of role staff: Topic:orders Pub Allow"),
+        (
+            "oidc:bob",
+            "staff contractors",
+            "Topic:orders",
+            "Pub",
+            "rule of role contractors: Topic:ord* All Deny",
+        ),
+        ("oidc:bob", "staff left", "Topic:orders", "Pub", "it has the role blocked"),
+    ] {
+        let groups = Vec::from_iter(groups.split_whitespace().map(|group| format!("oidc-group:{group}")));
+        let judged = users.judge(Principal { name, groups: &groups }, &need(resource, action), None);
+        assert_eq!(judged.to_string(), expected, "{name} {groups:?}: {action} on {resource}");
+    }
+    let publishes = |subject| {
+        let need = SubjectNeed { subject, topic: "mqtt", client_id: "d-2", actions: Actions::PUB };
+        users.judge_subject("cert:d-1", &need, None).allows()
+    };
+    assert!(publishes("d/d-1/kwh") && !publishes("d/d-2/kwh"));
+}
+
+#[test]
+fn built_in_roles_separate_duties_and_a_rule_for_the_cluster_keeps_all_areas() {
+    let areas = |users: &Users, actions| {
+        let all = [Area::Cluster, Area::Access, Area::Audit, Area::Backup].into_iter();
+        let allowed = all.filter(|area| users.judge("alice", &Need::area(*area, actions), None).allows());
+        Vec::from_iter(allowed.map(Area::as_str)).join(" ")
+    };
+    let all = "cluster access audit backup";
+    for (name, own, reads, changes, sees_messages) in [
+        ("viewer", &[][..], "cluster", "", true),
+        ("operator", &[], "cluster", "cluster", true),
+        ("security-admin", &[], all, "access", false),
+        ("auditor", &[], all, "", false),
+        ("none", &["Cluster:* Get,Update Allow"], all, all, false),
+        ("none", &["* All Allow", "Admin:access Update Deny"], all, "cluster audit backup", true),
+    ] {
+        let users =
+            Users::new([&alice(own, &[])], &Keys::default()).with_roles(&[role(name, &[], &["alice"])]);
+        let may = |resource, action| users.judge("alice", &need(resource, action), None).allows();
+        let found = (areas(&users, Actions::GET), areas(&users, Actions::UPDATE), may("Topic:orders", "Get"));
+        assert_eq!(found, (reads.to_owned(), changes.to_owned(), sees_messages), "{name} {own:?}");
+        assert_eq!(may("Topic:__ledgermq_audit", "Sub"), name == "auditor", "{name}");
+        assert!(name == "none" || !may("Topic:orders", "Pub") && !may("Topic:orders", "Sub"), "{name}");
     }
 }

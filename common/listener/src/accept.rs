@@ -15,31 +15,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ledgermq_peers::PeerTls;
 use ledgermq_peers::files::{Look, watch};
-use ledgermq_peers::{PROTOCOL as NODES_PROTOCOL, PeerTls};
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::Stream;
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::authority::AuthorityRepairStream;
+use crate::admission::{Admission, Gate};
 use crate::certificate::{CertificateError, LiveCertificate, TlsMode};
 use crate::expiry::ServedCertificate;
-use crate::limits::{
-    ACCEPT_BACKLOG, ACCEPT_PAUSE_MAX, ACCEPT_PAUSE_MIN, HANDSHAKE_PATIENCE, ListenerLimits,
-    TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL, TCP_KEEPALIVE_PROBES,
-};
-use crate::server_name::Hello;
-use crate::stream::{ClientConnectInfo, ClientStream, Transport};
-
-/// The first byte of a TLS record that carries a handshake (RFC 8446 section 5.1). The HTTP/2
-/// preface starts with `P`.
-const TLS_HANDSHAKE_RECORD: u8 = 0x16;
+use crate::handshake::{HandshakeError, Security, handshake};
+use crate::limits::{ACCEPT_BACKLOG, ACCEPT_PAUSE_MAX, ACCEPT_PAUSE_MIN, HANDSHAKE_PATIENCE, ListenerLimits};
+use crate::settings::PortName;
+use crate::stream::ClientStream;
 
 /// A bound port, for clients, for nodes, or for both.
 #[derive(Debug)]
@@ -138,6 +131,13 @@ impl ClientListener {
         self
     }
 
+    /// Applies what the node's settings for balancers and client certificates say about this port.
+    #[must_use]
+    pub fn with_admission(mut self, admission: &Arc<Admission>, port: PortName) -> Self {
+        self.security.gate = Some(Gate { admission: Arc::clone(admission), port });
+        self
+    }
+
     /// Takes nobody until it is said whom.
     fn listen(addr: SocketAddr, limits: ListenerLimits) -> Result<Self, SocketError> {
         let socket = listen(addr).map_err(|source| SocketError { addr, source })?;
@@ -209,41 +209,6 @@ impl Stream for Incoming {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.receiver.poll_recv(cx).map(|stream| stream.map(Ok))
     }
-}
-
-#[derive(Clone, Default)]
-struct Security {
-    /// For clients.
-    acceptor: Option<TlsAcceptor>,
-    plaintext_allowed: bool,
-    nodes: Option<Arc<PeerTls>>,
-    /// Nobody else has business here.
-    is_for_nodes: bool,
-}
-
-impl std::fmt::Debug for Security {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Security")
-            .field("tls", &self.acceptor.is_some())
-            .field("plaintext_allowed", &self.plaintext_allowed)
-            .field("nodes", &self.nodes.is_some())
-            .finish_non_exhaustive()
-    }
-}
-
-/// Why a connection did not get through its handshake.
-#[derive(Debug, thiserror::Error)]
-enum HandshakeError {
-    #[error("the handshake timed out")]
-    Deadline,
-    #[error("the handshake stalled and was evicted for other connections")]
-    Evicted,
-    #[error("the peer uses TLS, which is disabled on this port")]
-    TlsDisabled,
-    #[error("the peer uses plaintext, but this port enforces TLS")]
-    PlaintextRefused,
-    #[error(transparent)]
-    Io(#[from] io::Error),
 }
 
 async fn accept_connections(listener: ClientListener, sender: mpsc::Sender<ClientStream>) {
@@ -353,60 +318,6 @@ impl Pressure {
             }
         }
     }
-}
-
-async fn handshake(
-    tcp: TcpStream,
-    peer_addr: SocketAddr,
-    security: Security,
-    slot: OwnedSemaphorePermit,
-) -> Result<ClientStream, HandshakeError> {
-    let local_addr = tcp.local_addr()?;
-    tcp.set_nodelay(true)?;
-    SockRef::from(&tcp).set_tcp_keepalive(
-        &TcpKeepalive::new()
-            .with_time(TCP_KEEPALIVE_IDLE)
-            .with_interval(TCP_KEEPALIVE_INTERVAL)
-            .with_retries(TCP_KEEPALIVE_PROBES),
-    )?;
-
-    let mut first = [0u8; 1];
-    if tcp.peek(&mut first).await? == 0 {
-        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-    }
-    let is_tls = first == [TLS_HANDSHAKE_RECORD];
-    let (transport, is_node) = if is_tls {
-        handshake_tls(tcp, peer_addr, &security).await?
-    } else if security.plaintext_allowed {
-        (Transport::Left(tcp), false)
-    } else {
-        if let Some(nodes) = security.nodes.filter(|_| security.is_for_nodes) {
-            nodes.refused_plaintext(peer_addr);
-        }
-        return Err(HandshakeError::PlaintextRefused);
-    };
-    let mut io = AuthorityRepairStream::new(transport);
-    io.receive_preface().await?;
-    let info = ClientConnectInfo { peer_addr, local_addr, is_tls, is_node, ended: CancellationToken::new() };
-    Ok(ClientStream::new(io, info, slot))
-}
-
-/// Also answers whether it is a node that came.
-async fn handshake_tls(
-    mut tcp: TcpStream,
-    peer_addr: SocketAddr,
-    security: &Security,
-) -> Result<(Transport, bool), HandshakeError> {
-    let hello = Hello::read(&mut tcp).await?;
-    let nodes = security.nodes.as_ref().filter(|_| security.is_for_nodes || hello.offers(NODES_PROTOCOL));
-    let Some(nodes) = nodes else {
-        let acceptor = security.acceptor.as_ref().ok_or(HandshakeError::TlsDisabled)?;
-        return Ok((Transport::Right(Box::new(hello.accept(acceptor, tcp).await?)), false));
-    };
-    let acceptor = nodes.acceptor().ok_or(HandshakeError::TlsDisabled)?;
-    let mut tls = hello.accept(&acceptor, tcp).await.inspect_err(|error| nodes.refused(peer_addr, error))?;
-    nodes.welcome(&mut tls).await?;
-    Ok((Transport::Right(Box::new(tls)), true))
 }
 
 async fn watch_certificate(certificate: Option<Arc<LiveCertificate>>, interval: Duration) {

@@ -15,6 +15,9 @@
 //! | Folder | What it is |
 //! |---|---|
 //! | `accept` | bind, the accept loop, one short task per new connection |
+//! | `handshake` | what that task does |
+//! | `admission`, `settings` | the balancers and client certificates of all ports of a node |
+//! | `proxy`, `trust` | the PROXY header; the authorities and revocation lists |
 //! | `stream` | what the gRPC server gets for a connection |
 //! | `certificate` | where the certificate comes from; made at first start, reloaded when replaced |
 //! | `expiry` | when that certificate expires, as a metric |
@@ -37,16 +40,22 @@
 //! there a node is told by the protocol that its TLS handshake names.
 
 mod accept;
+mod admission;
 mod authority;
 mod certificate;
 mod expiry;
+mod handshake;
 mod limits;
 mod open_files;
+pub mod proxy;
 mod request_memory;
 mod server_name;
+pub mod settings;
 mod stream;
+mod trust;
 
 pub use accept::{BindError, ClientListener, Incoming, ListenerCounters, SocketError};
+pub use admission::Admission;
 pub use authority::AuthorityRepairStream;
 pub use certificate::{CertificateError, CertificateSource, TlsMode};
 pub use expiry::ServedCertificate;
@@ -55,3 +64,4 @@ pub use limits::ListenerLimits;
 pub use open_files::raise_open_file_limit;
 pub use request_memory::{MemoryExhausted, REQUEST_MEMORY_BYTES_MAX, RequestMemory, Reservation};
 pub use stream::{ClientConnectInfo, ClientStream, ResetWatch};
+pub use trust::AdmissionError;

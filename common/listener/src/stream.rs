@@ -1,15 +1,15 @@
 //! What the gRPC server gets for a connection: bytes, and who is at the other end.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use socket2::SockRef;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
@@ -17,6 +17,7 @@ use tokio_util::either::Either;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::server::Connected;
 
+use crate::admission::Certified;
 use crate::authority::AuthorityRepairStream;
 
 const TRACKED_UNSENT_BYTES_MAX: u32 = 256 * 1024;
@@ -26,6 +27,7 @@ const TRACKED_UNSENT_BYTES_MAX: u32 = 256 * 1024;
 pub struct ClientStream {
     io: AuthorityRepairStream<Transport>,
     info: ClientConnectInfo,
+    certified: Option<Arc<Certified>>,
     resets_when_killed: bool,
     written_bytes: Option<Arc<AtomicU64>>,
     /// Tells those who hold the info that the connection has ended.
@@ -42,6 +44,8 @@ pub struct ClientConnectInfo {
     pub is_tls: bool,
     /// The other end has proved to be a node of the cluster.
     pub is_node: bool,
+    /// The name in the client's verified certificate; empty if it has none of the configured kinds.
+    pub certificate: Option<Arc<str>>,
     /// Cancelled when the connection has ended, however it did.
     pub ended: CancellationToken,
 }
@@ -63,10 +67,11 @@ impl ClientStream {
     pub(crate) fn new(
         io: AuthorityRepairStream<Transport>,
         info: ClientConnectInfo,
+        certified: Option<Arc<Certified>>,
         slot: OwnedSemaphorePermit,
     ) -> Self {
         let ends = info.ended.clone().drop_guard();
-        Self { io, info, resets_when_killed: false, written_bytes: None, _ends: ends, _slot: slot }
+        Self { io, info, certified, resets_when_killed: false, written_bytes: None, _ends: ends, _slot: slot }
     }
 
     /// What the client began with, as long as nobody has read it.
@@ -109,6 +114,10 @@ impl ClientStream {
     pub fn track_written_bytes(&mut self) -> Arc<AtomicU64> {
         self.limit_unsent_bytes(TRACKED_UNSENT_BYTES_MAX);
         Arc::clone(self.written_bytes.get_or_insert_default())
+    }
+
+    fn check_certificate(&self, reader: Option<&Waker>) -> io::Result<()> {
+        self.certified.as_ref().map_or(Ok(()), |certified| certified.check(reader))
     }
 
     fn count_written(&self, bytes: usize) -> usize {
@@ -155,8 +164,35 @@ impl AsyncRead for ClientStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_certificate(Some(cx.waker()))?;
         Pin::new(&mut self.io).poll_read(cx, buf)
     }
 }
 
-crate::delegate_writes!(for ClientStream => io, then count_written);
+impl AsyncWrite for ClientStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_certificate(None)?;
+        Pin::new(&mut self.io).poll_write(cx, buf).map_ok(|bytes| self.count_written(bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check_certificate(None)?;
+        Pin::new(&mut self.io).poll_write_vectored(cx, bufs).map_ok(|bytes| self.count_written(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

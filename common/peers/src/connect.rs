@@ -39,7 +39,7 @@ pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
 /// Implements `AsyncWrite` for a stream wrapper by passing every call to one of its fields.
 #[macro_export]
 macro_rules! delegate_writes {
-    ($(impl<$inner:ident>)? for $wrapper:ty => $field:ident $(, then $observe:ident)?) => {
+    ($(impl<$inner:ident>)? for $wrapper:ty => $field:ident) => {
         const _: () = {
             use std::io::{IoSlice, Result};
             use std::pin::Pin;
@@ -49,7 +49,7 @@ macro_rules! delegate_writes {
 
             impl$(<$inner: AsyncWrite + Unpin>)? AsyncWrite for $wrapper {
                 fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize>> {
-                    Pin::new(&mut self.$field).poll_write(cx, buf)$(.map_ok(|bytes| self.$observe(bytes)))?
+                    Pin::new(&mut self.$field).poll_write(cx, buf)
                 }
 
                 fn poll_write_vectored(
@@ -57,7 +57,7 @@ macro_rules! delegate_writes {
                     cx: &mut Context<'_>,
                     bufs: &[IoSlice<'_>],
                 ) -> Poll<Result<usize>> {
-                    Pin::new(&mut self.$field).poll_write_vectored(cx, bufs)$(.map_ok(|bytes| self.$observe(bytes)))?
+                    Pin::new(&mut self.$field).poll_write_vectored(cx, bufs)
                 }
 
                 fn is_write_vectored(&self) -> bool {

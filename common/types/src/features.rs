@@ -76,6 +76,9 @@ pub const ACCESS: FeatureLevel = FeatureLevel::new(1);
 /// New ACL rules are not legacy ones, and binding a topic counts as a change of the users (`common/access/src/rule.rs`).
 pub const STRICT_RULES: FeatureLevel = FeatureLevel::new(4);
 
+/// Roles, and ACL rules for areas of the cluster (`broker/state/src/applied/access.rs`).
+pub const ROLES: FeatureLevel = FeatureLevel::new(4);
+
 /// The audit log is a topic with a hash chain (`broker/state/src/applied/audit_log.rs`).
 pub const AUDIT_LOG: FeatureLevel = FeatureLevel::new(4);
 

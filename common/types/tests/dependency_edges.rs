@@ -23,21 +23,22 @@ const ALLOWED: &str = "
     mqtt-front: common listener edge mqtt;
     raft-store: common peers proto;
     state: access common raft-store records;
-    listener: common peers;
-    edge: access common peers proto filter records;
+    listener: access common peers;
+    oidc: access common peers;
+    edge: access common oidc peers proto filter records;
     admin: access common proto edge;
     grpc: access common proto listener edge admin;
     remoting-front: access common proto listener edge admin remoting;
     kafka-front: access common proto listener edge admin kafka records;
-    broker-config: access common peers state edge grpc;
+    broker-config: access common listener oidc peers state edge grpc;
     broker: broker-config backup records access common peers proto filter raft-store state listener edge admin grpc
         http keda console kafka-front mqtt-front remoting remoting-front monitoring;
-    nameserver: common peers proto listener edge admin grpc keda remoting-front monitoring;
+    nameserver: common oidc peers proto listener edge admin grpc keda remoting-front monitoring;
     gateway: peers listener remoting monitoring;
     client: access common proto;
     remoting-client: access remoting;
     migration: access common proto remoting remoting-client;
-    http: filter access common proto listener edge admin;
+    http: filter oidc access common proto listener edge admin;
     keda: access common proto listener edge admin;
     console: access common proto edge admin http;
     testing: common client broker;
@@ -49,13 +50,13 @@ const ALLOWED: &str = "
     faultnet: ;
     clockskew: ;
     cluster: common proto client broker-config nameserver faultfs faultnet;
-    harness: common proto client raft-store bench checkers cluster faultfs faultnet mqtt kafka records remoting
+    harness: common oidc proto client raft-store bench checkers cluster faultfs faultnet mqtt kafka records remoting
         remoting-client;
     bench: mqtt common client proto records remoting remoting-client;
     ledgermq: admin backup common proto client broker nameserver gateway bench cluster faultfs harness migration
         remoting-client;
     sim: common peers proto raft-store records state edge admin broker;
-    fuzz: common proto filter raft-store remoting kafka mqtt records state edge grpc http broker-config nameserver;
+    fuzz: common listener proto filter raft-store remoting kafka mqtt records state edge grpc http broker-config nameserver;
     jepsen-tests: common client checkers cluster harness;
 ";
 

@@ -25,7 +25,7 @@ const ADMIN: &str = "
     consumer_groups messages nodes transactions
     audit
     users
-    monitoring quotas
+    monitoring quotas roles
     lib
     calls";
 
@@ -45,7 +45,7 @@ fn generic_code_does_not_import_the_kafka_and_mqtt_modules() {
     let mut offences = Vec::new();
     for (folder, exceptions) in [
         ("broker/edge/src", "edge"),
-        ("broker/admin/src", "lib calls consumer_groups messages transactions users monitoring/explain"),
+        ("broker/admin/src", "lib calls consumer_groups messages transactions roles monitoring/explain"),
         ("broker/state/src", "lib answer command/mod applied/mod applied/apply applied/record_batches"),
         (
             "broker/server/src/execution",

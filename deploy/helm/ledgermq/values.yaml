@@ -92,6 +92,9 @@ priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
 extraEnv: []
+# For the files that `config` names, such as client_certificates.ca. A mount with a subPath is never updated.
+extraVolumes: []
+extraVolumeMounts: []
 # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true

@@ -78,6 +78,14 @@ pub const TARGETS: &[Target] = &[
     Target { name: "record_batch", run: kafka::batch, samples: kafka::batches },
     Target { name: "mqtt", run: mqtt::bytes, samples: mqtt::samples },
     Target { name: "http_request", run: ledgermq_http::fuzzing::request, samples: samples::http_requests },
+    Target {
+        name: "proxy_header",
+        run: ledgermq_listener::proxy::fuzz,
+        samples: || {
+            let binary = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x07\x0a\0\0\x01\0\x50\0\x5a";
+            vec![b"PROXY TCP4 192.0.2.7 10.0.0.1 80 90\r\n".to_vec(), binary.to_vec()]
+        },
+    },
     Target { name: "config", run: text::config, samples: samples::configs },
 ];
 

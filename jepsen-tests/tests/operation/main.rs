@@ -7,6 +7,7 @@ mod deployment;
 mod disasters;
 mod groups;
 mod histories;
+mod identity;
 mod keda;
 mod leadership;
 mod manual;

@@ -11,6 +11,11 @@ pub async fn show(cluster: &Cluster, request: wire::ShowPermissionsRequest) -> R
     let mut operations = vec![
         ("inspect_cluster", Intent::InspectCluster),
         ("administer_cluster", Intent::AdministerCluster),
+        ("operate_cluster", Intent::OperateCluster),
+        ("inspect_access", Intent::InspectAccess),
+        ("administer_access", Intent::AdministerAccess),
+        ("inspect_audit_log", Intent::InspectAudit),
+        ("take_backup", Intent::TakeBackup),
         ("list_topics", Intent::ListTopics),
         ("inspect_all_topics", Intent::InspectAllTopics),
         ("list_consumer_groups", Intent::ListGroups),
@@ -44,7 +49,8 @@ pub async fn show(cluster: &Cluster, request: wire::ShowPermissionsRequest) -> R
     };
     let permissions = operations.into_iter().map(|(operation, intent)| Permission {
         operation: operation.to_owned(),
-        resource: intent.resource(),
+        // Released programs know this one by the cluster.
+        resource: if intent == Intent::InspectCluster { intent.resource() } else { intent.permitted_by() },
         allowed: cluster.edge().guard().would_allow(context, intent),
     });
     Ok(wire::Permissions {

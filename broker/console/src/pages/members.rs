@@ -16,7 +16,7 @@ use crate::widgets::Column::{Actions, Text};
 use crate::widgets::{Tone, card, notice, pill, table, tile};
 
 pub async fn show(page: &Page) -> Result<Reply> {
-    page.require(Intent::AdministerCluster)?;
+    page.require(Intent::OperateCluster)?;
     let name = page.params.required("group")?;
     let status = page.admin.cluster_status(Default::default()).await?;
     let Some(group) = status.groups.iter().find(|group| group.name == name) else {

@@ -14,6 +14,7 @@ mod overview;
 mod quotas;
 mod raft;
 mod reset;
+mod roles;
 mod send;
 mod session;
 mod timeline;
@@ -42,6 +43,8 @@ pub async fn dispatch(page: &Page) -> Result<Reply> {
         (false, "heartbeat") => return Ok(Reply::NoContent),
         (false, "sign-in") => return session::form(page),
         (true, "sign-in") => return session::sign_in(page).await,
+        (false, "sign-on") => return session::sign_on(page).await,
+        (false, "signed-on") => return session::signed_on(page).await,
         (true, "sign-out") => return session::sign_out(page),
         (true, "preferences") => return session::preferences(page),
         _ => {}
@@ -78,6 +81,8 @@ fn view(page: &Page) -> Option<BoxFuture<'_, Result<Reply>>> {
         "dead-letters" => dead_letters::list(page).boxed(),
         "users" => users::list(page).boxed(),
         "user" => users::show(page).boxed(),
+        "roles" => roles::list(page).boxed(),
+        "role" => roles::show(page).boxed(),
         "quotas" => quotas::list(page).boxed(),
         "audit" => audit::list(page).boxed(),
         _ => return None,
@@ -109,6 +114,7 @@ fn action(page: &Page) -> Option<BoxFuture<'_, Result<Reply>>> {
         "delete-mqtt-session" => mqtt::delete_session(page).boxed(),
         "delete-retained" => mqtt::delete_retained(page).boxed(),
         "change-user" => users::change(page).boxed(),
+        "change-role" => roles::change(page).boxed(),
         "set-quota" => quotas::set(page).boxed(),
         "delete-quota" => quotas::delete(page).boxed(),
         _ => return None,

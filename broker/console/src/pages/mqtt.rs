@@ -97,7 +97,7 @@ async fn retained(page: &Page, tabs: Markup) -> Result<Reply> {
         payload_bytes_max: PREVIEW_BYTES as u32,
     };
     let list = page.admin.list_retained(request).await?;
-    let may_delete = page.may(Intent::AdministerCluster);
+    let may_delete = page.may(Intent::OperateCluster);
     let rows = html! {
         @for message in &list.messages {
             @let is_truncated = message.payload.len() < message.payload_bytes as usize;
@@ -149,7 +149,7 @@ async fn retained(page: &Page, tabs: Markup) -> Result<Reply> {
 
 async fn bindings(page: &Page, tabs: Markup) -> Result<Reply> {
     let list = page.admin.list_device_bindings(Default::default()).await?;
-    let may_change = page.may(Intent::AdministerCluster);
+    let may_change = page.may(Intent::OperateCluster);
     let lost = page.t(
         "Subscribers will not get the later messages of this topic.",
         "订阅者将不再收到该主题之后的消息。",
@@ -241,7 +241,7 @@ pub async fn session(page: &Page) -> Result<Reply> {
         "其连接将被关闭，遗嘱消息将被发布，订阅将被移除。",
     );
     let delete = html! {
-        @if page.may(Intent::AdministerCluster) {
+        @if page.may(Intent::OperateCluster) {
             (action(page, "delete-mqtt-session", page.terms.delete).with("id", &session.client_id).dangerous()
                 .dialog(page.t("Delete this session", "删除此会话"), html! { p { (effect) } }))
         }

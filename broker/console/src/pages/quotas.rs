@@ -34,7 +34,7 @@ fn label<'v>(choices: &Choices, value: &'v str) -> &'v str {
 
 pub async fn list(page: &Page) -> Result<Reply> {
     let list = page.admin.list_quotas(Default::default()).await?;
-    let may_change = page.may(Intent::AdministerCluster);
+    let may_change = page.may(Intent::OperateCluster);
     let (quotas, footer) = slice(page, "skip", &list.quotas);
     let rows = html! {
         @for status in quotas {

@@ -109,7 +109,7 @@ fn broker_group(page: &Page, group: &Group) -> Markup {
                     h2 { (group.name) } (pill(tone, state))
                     span.muted hidden[group.replicas.iter().all(|replica| !replica.reachable)] { (tr!(page, "Term {term} · feature level {level}", "任期 {term} · 特性级别 {level}", term = group.term, level = group.feature_level)) }
                 }
-                div.row { @if page.may(Intent::AdministerCluster) { (group_actions(page, group)) } }
+                div.row { @if page.may(Intent::OperateCluster) { (group_actions(page, group)) } }
             }
             div.raft { (ring(page, group)) (table(page, &columns, rows)) }
         }
@@ -197,7 +197,7 @@ fn nodes(page: &Page, status: &wire::ClusterStatusResponse) -> Markup {
                 td.mono { (node.peer_address) }
                 td { (node.peer_tls.as_ref().map_or(NONE, |tls| tls.mode.as_str())) }
                 td.n {
-                    @if node.reachable && page.may(Intent::AdministerCluster) {
+                    @if node.reachable && page.may(Intent::OperateCluster) {
                         a.button href=(url("drain", &[("node", &node.id.to_string())])) { (page.t("Drain", "摘流")) }
                     }
                 }

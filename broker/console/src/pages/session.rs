@@ -47,6 +47,11 @@ fn fields(page: &Page, error: Markup) -> Markup {
             (input(page.terms.password, "password").password("current-password"))
             (error)
             button.primary { (page.t("Sign in", "登录")) }
+            @if let Some(console) = page.web.sign_on_url() {
+                a.button href={ (console) (url("sign-on", &[("next", page.params.get("next"))])) } {
+                    (page.t("Use single sign-on", "使用单点登录"))
+                }
+            }
         }
     }
 }
@@ -65,6 +70,43 @@ pub async fn sign_in(page: &Page) -> Result<Reply> {
             Ok(Reply::Gate(rejection.status, fields(page, error)))
         }
     }
+}
+
+pub async fn sign_on(page: &Page) -> Result<Reply> {
+    let begun = page.web.begin_sign_on(&page.client, page.params.get("next")).await;
+    Ok(match begun {
+        Ok((issuer, cookie)) => Reply::Redirect(issuer, Some(cookie)),
+        Err(rejection) => sign_on_failed(page, rejection.status, &rejection.detail),
+    })
+}
+
+/// Where the issuer sends the browser back to.
+pub async fn signed_on(page: &Page) -> Result<Reply> {
+    let params = &page.params;
+    if let Some(error) = params.optional("error") {
+        // Anybody can write this URL, so only a code is shown.
+        let code: String =
+            error.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').take(40).collect();
+        let detail = tr!(page, "The identity provider responded with {code}.", "身份提供方返回了 {code}。");
+        return Ok(sign_on_failed(page, StatusCode::UNAUTHORIZED, &detail));
+    }
+    Ok(
+        match page
+            .web
+            .finish_sign_on(&page.client, &page.sign_on, params.get("state"), params.get("code"))
+            .await
+        {
+            Ok((next, cookie)) => Reply::SignedOn(local_url(&next).to_owned(), cookie),
+            Err(rejection) => sign_on_failed(page, rejection.status, &rejection.detail),
+        },
+    )
+}
+
+fn sign_on_failed(page: &Page, status: StatusCode, detail: &str) -> Reply {
+    Reply::Gate(
+        status,
+        fields(page, problem(Tone::Bad, page.t("Single sign-on failed", "单点登录失败"), detail)),
+    )
 }
 
 pub fn sign_out(page: &Page) -> Result<Reply> {

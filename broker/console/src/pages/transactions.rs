@@ -70,7 +70,7 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
                     @else { (format::clock(of.next_check_ms)) }
                 }
                 td {
-                    @if page.may(Intent::AdministerCluster) {
+                    @if page.may(Intent::OperateCluster) {
                         @let dialog = |decision, label, effect| decide(page, &of.transaction_id, &of.message_id, decision, label, effect);
                         div.row {
                             @if is_parked {
@@ -126,7 +126,7 @@ fn conflicts(page: &Page, list: &wire::ListTransactionConflictsResponse) -> Mark
                 }
                 td { (format::time(of.recorded_ms)) }
                 td {
-                    @if page.may(Intent::AdministerCluster) {
+                    @if page.may(Intent::OperateCluster) {
                         @let dialog = |decision, label, effect| decide(page, &of.transaction_id, &of.message_id, decision, label, effect);
                         div.row {
                             @if of.publishable {

@@ -46,7 +46,7 @@ pub async fn list(page: &Page) -> Result<Reply> {
     let guard = page.web.edge().guard();
     let label = page.t("Create user", "创建用户");
     let create = html! {
-        @if guard.is_on() && page.may(Intent::AdministerCluster) {
+        @if guard.is_on() && page.may(Intent::AdministerAccess) {
             (action(page, "change-user", label).with("change", "create").primary(icons::PLUS).dialog(label, html! {
                 (input(page.t("Name (access key)", "用户名（AccessKey）"), "name").required())
                 (input(page.t("Password (secret key)", "密码（SecretKey）"), "password").password("new-password"))
@@ -102,11 +102,19 @@ pub async fn show(page: &Page) -> Result<Reply> {
     let user = list?.users.pop().ok_or_else(|| {
         Failure::not_found(tr!(page, "User {name} does not exist.", "用户 {name} 不存在。"))
     })?;
-    let may_change = page.may(Intent::AdministerCluster);
+    let may_change = page.may(Intent::AdministerAccess);
     let actions = html! { @if may_change { (account_actions(page, &user)) } };
+    let without_rules = if user.user_type == "Super" {
+        page.t("A super user may do everything.", "超级用户可以执行所有操作。")
+    } else {
+        page.t(
+            "Without rules, this user may do only what its roles allow.",
+            "没有规则时，该用户只能执行其角色允许的操作。",
+        )
+    };
     let subtitle = html! { (status(page, &user)) " " (kind(page, &user)) };
     View::new(Section::Users).title(&name).subtitle(subtitle).actions(actions).show(html! {
-        (card(page.t("ACL rules", "ACL 规则"), html! { @if may_change { (rule_dialog(page, &name)) } }, rules(page, &user, may_change)))
+        (card(page.t("ACL rules", "ACL 规则"), html! { @if may_change { (rule_dialog(page, &name)) } }, rules(page, &user.acl, without_rules, may_change.then_some(&name))))
         (card(page.t("Test a permission", "权限测试"), "", html! {
             div.inset.stack {
                 form.filters action="user" {
@@ -165,16 +173,17 @@ fn rule_dialog(page: &Page, name: &str) -> Markup {
     change_of(page, name, "set-rule", label).dialog(label, fields)
 }
 
-fn rules(page: &Page, user: &wire::User, may_change: bool) -> Markup {
-    if user.acl.is_empty() {
-        let text = if user.user_type == "Super" {
-            page.t("A super user may do everything.", "超级用户可以执行所有操作。")
-        } else {
-            page.t("Without rules, this user may do nothing.", "没有规则时，该用户不能执行任何操作。")
-        };
-        return empty(page, icons::USERS, page.t("No rules", "没有规则"), text, None);
+/// `editable` is the user whose rules these are, if the caller may change them.
+pub(super) fn rules(
+    page: &Page,
+    acl: &[wire::AclEntry],
+    without_rules: &'static str,
+    editable: Option<&str>,
+) -> Markup {
+    if acl.is_empty() {
+        return empty(page, icons::USERS, page.t("No rules", "没有规则"), without_rules, None);
     }
-    let (rules, footer) = slice(page, "rules", &user.acl);
+    let (rules, footer) = slice(page, "rules", acl);
     let rows = html! {
         @for rule in rules {
             tr {
@@ -184,8 +193,8 @@ fn rules(page: &Page, user: &wire::User, may_change: bool) -> Markup {
                 td.wrap { (format::list(&rule.source_ips)) }
                 td { (rule.policy_type) }
                 td.n {
-                    @if may_change {
-                        (change_of(page, &user.username, "delete-rule", page.terms.delete).dangerous().with("resource", &rule.resource)
+                    @if let Some(user) = editable {
+                        (change_of(page, user, "delete-rule", page.terms.delete).dangerous().with("resource", &rule.resource)
                             .with("policy", &rule.policy_type).dialog(&tr!(page, "Delete the rule for {of}", "删除 {of} 的规则", of = rule.resource), html! {}))
                     }
                 }

@@ -29,7 +29,11 @@ impl Consumer {
             batches.map(|fetched| fetched.batch.bytes().len()).sum()
         };
         let attempt = |is_retry: bool| {
-            let poll_until = if is_retry { Instant::now() } else { fetch.poll_until };
+            let poll_until = if is_retry {
+                Instant::now()
+            } else {
+                self.router.guard().poll_end(context, fetch.poll_until)
+            };
             self.fetch_once(context, group, Fetch { poll_until, ..fetch.clone() })
         };
         let (fetched, charge) = budget.fit(until, bytes, attempt).await?;

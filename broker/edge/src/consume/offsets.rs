@@ -41,10 +41,11 @@ impl Consumer {
         &self,
         context: &CallContext,
         group: GroupName,
-        pull: PullRequest,
+        mut pull: PullRequest,
         on_outage: OnOutage,
     ) -> Result<Pulled, Refused> {
         let next_offset = pull.offset;
+        pull.poll_until = self.router.guard().poll_end(context, pull.poll_until);
         let poll_until = pull.poll_until;
         let until = (pull.poll_until + ANSWER_GRACE).max(crate::request::answer_by(context));
         match self.router.caller().call(&group, context, &GroupRequest::Pull(pull), until).await {

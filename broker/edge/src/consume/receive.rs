@@ -54,7 +54,7 @@ impl Consumer {
         receive: ReceiveRequest,
         reader: Reader<'_>,
     ) -> Result<(Received, Charge), Refused> {
-        let poll_until = receive.poll_until;
+        let poll_until = self.router.guard().poll_end(context, receive.poll_until);
         let group = match self.receive_from(context, broker, &receive).await {
             Ok(group) => group,
             // Not knowing where to ask is no fault of the request; the consumer asks again.
@@ -104,6 +104,7 @@ impl Consumer {
         // A repetition inside, at another leader, must meet what the first one was granted, also for clients
         // that name no attempt.
         receive.attempt_id.get_or_insert_with(own_attempt_id);
+        receive.poll_until = self.router.guard().poll_end(context, receive.poll_until);
         let poll_until = receive.poll_until;
         self.clients.track_consumer(context, &receive.consumer_group);
         let request = GroupRequest::Receive(receive);

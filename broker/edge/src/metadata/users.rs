@@ -1,37 +1,42 @@
-//! The task that keeps this node's copy of the users current.
+//! The task that keeps this node's copy of the users and roles current. After the first copy it reads only changes.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use ledgermq_access::{Rule, User};
+use futures_util::future::{BoxFuture, OptionFuture};
+use ledgermq_access::role::BLOCKED;
+use ledgermq_access::{Role, Users};
 use ledgermq_common::GroupName;
+use ledgermq_common::subjects::DEFAULT_TOPIC;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
-use ledgermq_proto::admin::{GroupOperation, GroupOperationResult, ReadUsers, UsersPage};
+use ledgermq_proto::admin::{
+    AccessEntry, AccessPage, GroupOperation, GroupOperationResult, ReadAccess, ReadUsers,
+};
 use ledgermq_proto::forward::{DeviceReply, DeviceRequest, device_reply, device_request};
-use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Metadata;
-use crate::policy::users::wire;
+use crate::policy::users::wire::{self, ROLE_KEY, USER_KEY};
 use crate::request::topology::home_of;
-use crate::request::{CallContext, CallFailed, GroupRequest, GroupResponse, Refused};
-use crate::routing::leader_watch::PAUSE;
+use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused};
+use crate::routing::leader_watch::{PAUSE, PAUSE_AFTER_FAILURE, POLL, RESPONSE_GRACE};
 
 /// Until the broker groups are known.
 const CLUSTER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Pages that have come of one state of the users.
-#[derive(Default)]
-struct Pages {
-    changed: u64,
-    next: String,
-    users: Vec<User>,
+/// What the guard has, in the form that a change applies to.
+#[derive(Clone)]
+struct Replica {
+    changed: Option<u64>,
+    lacks_roles: bool,
+    users: Users,
+    roles: BTreeMap<String, Arc<Role>>,
 }
 
 impl Metadata {
-    /// Keeps this node's copy of the users, and reports their activity, for as long as it runs.
+    /// Keeps this node's copy of the users and the issuer's keys, and reports activity, for as long as it runs.
     pub fn follow_users(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let followed = async {
@@ -39,15 +44,17 @@ impl Metadata {
                     match self.router.cluster(&CallContext::internal(CLUSTER_WITHIN)).await {
                         Ok(cluster) => break cluster,
                         Err(CallFailed::Stopping) => return,
-                        Err(_) => tokio::time::sleep(PAUSE).await,
+                        Err(_) => sleep(PAUSE).await,
                     }
                 };
                 if let Some(home) = home_of(&cluster) {
                     self.follow_home(&cluster.name, &home.name).await;
                 }
             };
+            let issuer = self.router.guard().issuer();
             tokio::select! {
                 () = followed => {}
+                Some(()) = OptionFuture::from(issuer.map(|issuer| issuer.keep_fresh())) => {}
                 () = self.keep_reporting_activity() => {}
                 () = self.router.stopping().cancelled() => {}
             }
@@ -55,91 +62,131 @@ impl Metadata {
     }
 
     async fn follow_home(&self, cluster: &str, home: &GroupName) {
-        // The question never changes by itself.
-        let (_unchanged, changed) = watch::channel(0);
-        let pages: Mutex<Pages> = Mutex::default();
-        let question = |poll_until: Instant| {
-            let poll_ms = poll_until.saturating_duration_since(Instant::now()).as_millis();
-            let operation = Operation::ReadUsers(ReadUsers {
-                known: self.router.guard().changed(),
-                poll_ms: u64::try_from(poll_ms).unwrap_or(u64::MAX),
-                after: pages.lock().next.clone(),
-            });
-            Some(GroupRequest::Operation(GroupOperation { operation: Some(operation) }))
-        };
-        let pages = &pages;
-        let take = |answer: GroupResponse| async move {
-            let page = match answer {
-                GroupResponse::Operation(GroupOperationResult { result: Some(Answered::Users(page)) }) => {
-                    page
+        let mut known = self.empty_replica();
+        // A local leader that is stopping responds without yielding, so the caller would never see the stop.
+        while !self.router.stopping().is_cancelled() {
+            match self.next_replica(home, &known).await {
+                Ok(Some((changed, next))) => {
+                    self.router.guard().learn_users(cluster, changed, next.users.clone());
+                    known = next;
                 }
-                answer => {
-                    tracing::debug!(%home, ?answer, "failed to read the users from their home group");
-                    return false;
+                Ok(None) => sleep(PAUSE).await,
+                Err(refused) => {
+                    tracing::debug!(%home, %refused, "failed to read the users from their home group");
+                    sleep(PAUSE_AFTER_FAILURE).await;
                 }
-            };
-            let is_unchanged = self.router.guard().changed() == Some(page.changed);
-            let complete = self.take_page(&mut pages.lock(), page);
-            if let Some(Pages { changed, users, .. }) = complete {
-                let bound = match self.bound_topics(home, &users).await {
-                    Ok(bound) => bound,
-                    Err(refused) => {
-                        tracing::debug!(%home, %refused, "failed to read the bound topics from the home group");
-                        return false;
-                    }
-                };
-                self.router.guard().learn_with(cluster, changed, &users, bound);
             }
-            if is_unchanged {
-                // A leader that is stopping ends each poll at once.
-                tokio::time::sleep(PAUSE).await;
-            }
-            true
-        };
-        self.router.watch_leader(home, changed, question, take).await;
+        }
     }
 
-    /// The topics to which the users' Deny rules for subjects apply; `None` if they have no such rule.
-    pub async fn bound_topics(
+    fn empty_replica(&self) -> Replica {
+        let users = Users::new([], self.router.guard().keys());
+        Replica { changed: None, lacks_roles: false, users, roles: BTreeMap::new() }
+    }
+
+    /// `None`: nothing has changed, or something changed between two pages.
+    async fn next_replica(
         &self,
         home: &GroupName,
-        users: &[User],
-    ) -> Result<Option<Vec<String>>, Refused> {
-        if !users.iter().flat_map(|user| user.custom.iter().chain(&user.default)).any(Rule::limits_topics) {
+        known: &Replica,
+    ) -> Result<Option<(u64, Replica)>, Refused> {
+        let (poll_ms, lacks_roles) = (POLL.as_millis() as u64, known.lacks_roles);
+        let mut request = ReadAccess { known: known.changed, lacks_roles, poll_ms, ..ReadAccess::default() };
+        let mut page =
+            self.read_access(home, request.clone(), Instant::now() + POLL + RESPONSE_GRACE).await?;
+        let (changed, is_delta, lacks_roles) = (page.changed, page.is_delta, page.lacks_roles);
+        if is_delta && Some(changed) == known.changed {
             return Ok(None);
+        }
+        let base = if is_delta { known.clone() } else { self.empty_replica() };
+        let (mut next, mut have_roles_changed) =
+            (Replica { changed: Some(changed), lacks_roles, ..base }, false);
+        loop {
+            have_roles_changed |= page.entries.iter().any(|entry| entry.key.starts_with(ROLE_KEY));
+            page.entries.iter().for_each(|entry| self.take_entry(&mut next, entry));
+            if page.next.is_empty() {
+                break;
+            }
+            request.after = page.next;
+            page = self.read_access(home, request.clone(), Instant::now() + CLUSTER_WITHIN).await?;
+            if (page.changed, page.is_delta, page.lacks_roles) != (changed, is_delta, lacks_roles) {
+                return Ok(None);
+            }
+        }
+        if have_roles_changed {
+            next.users = next.users.with_roles(next.roles.values().map(AsRef::as_ref));
+        }
+        next.users = self.with_device_topics(home, next.users).await?;
+        Ok(Some((changed, next)))
+    }
+
+    /// What a newer release has written and this one cannot read allows nothing.
+    fn take_entry(&self, replica: &mut Replica, entry: &AccessEntry) {
+        if let Some(name) = entry.key.strip_prefix(ROLE_KEY) {
+            let role = entry.role.as_ref().map(|role| {
+                wire::read_role(role).unwrap_or_else(|illegal| {
+                    tracing::warn!(role = name, %illegal, "failed to decode a role; its members are blocked on this node");
+                    Role { members: role.members.iter().cloned().collect(), ..Role::named(BLOCKED) }
+                })
+            });
+            replica.roles.remove(name);
+            replica.roles.extend(role.map(|role| (name.to_owned(), role.into())));
+        } else if let Some(name) = entry.key.strip_prefix(USER_KEY) {
+            replica.users.remove(name);
+            match wire::read_user(entry) {
+                Ok(Some(user)) => replica.users.set(&user, self.router.guard().keys()),
+                Ok(None) => {}
+                Err(illegal) => {
+                    tracing::warn!(user = name, %illegal, "failed to decode a user; it cannot authenticate on this node");
+                }
+            }
+        }
+    }
+
+    /// Reads a page in this node's own name, also from a leader of an older release.
+    pub fn read_access<'a>(
+        &'a self,
+        home: &'a GroupName,
+        request: ReadAccess,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<AccessPage, Refused>> {
+        Box::pin(async move {
+            let context = CallContext { deadline, ..CallContext::internal(Duration::ZERO) };
+            let operate = async |operation| {
+                let request = GroupRequest::Operation(GroupOperation { operation: Some(operation) });
+                self.router.caller().call(home, &context, &request, deadline).await
+            };
+            let mut response = operate(Operation::ReadAccess(request.clone())).await?;
+            if matches!(response, GroupResponse::Refused(Refused { code: Code::NotImplemented, .. })) {
+                let after = request.after.strip_prefix(USER_KEY).unwrap_or_default().to_owned();
+                let ReadAccess { known, poll_ms, .. } = request;
+                response = operate(Operation::ReadUsers(ReadUsers { known, poll_ms, after })).await?;
+            }
+            match response {
+                GroupResponse::Operation(GroupOperationResult { result: Some(Answered::Access(page)) }) => {
+                    Ok(page)
+                }
+                GroupResponse::Operation(GroupOperationResult { result: Some(Answered::Users(page)) }) => {
+                    Ok(wire::page_of_older_leader(&request, page))
+                }
+                other => Err(other.into_error(home)),
+            }
+        })
+    }
+
+    /// Adds the topics to which Deny rules for subjects apply, if there is such a rule.
+    pub async fn with_device_topics(&self, home: &GroupName, users: Users) -> Result<Users, Refused> {
+        if !users.limit_topics() {
+            return Ok(users.without_device_topics());
         }
         let kind = Some(device_request::Kind::ReadBindings(device_request::ReadBindings {}));
         let (context, request) =
             (CallContext::internal(CLUSTER_WITHIN), GroupRequest::Device(DeviceRequest { kind }));
         match self.router.call(home, &context, &request).await? {
             GroupResponse::Device(DeviceReply { kind: Some(device_reply::Kind::Bindings(bound)) }) => {
-                Ok(Some(bound.topics.into_keys().collect()))
+                Ok(users.with_device_topics(DEFAULT_TOPIC, bound.topics.into_keys()))
             }
             other => Err(other.into_error(home)),
         }
-    }
-
-    /// Returns all users after the last page of a change.
-    fn take_page(&self, pages: &mut Pages, page: UsersPage) -> Option<Pages> {
-        if pages.next.is_empty() && self.router.guard().changed() == Some(page.changed) {
-            return None;
-        }
-        if pages.changed != page.changed && !pages.next.is_empty() {
-            // The users changed between two pages: from the first one again.
-            *pages = Pages::default();
-            return None;
-        }
-        pages.changed = page.changed;
-        for stored in &page.users {
-            match wire::read_stored(stored) {
-                Ok(user) => pages.users.push(user),
-                // Of a newer release: what is not understood allows nothing.
-                Err(illegal) => {
-                    tracing::warn!(%illegal, "failed to decode a user; it cannot authenticate on this node")
-                }
-            }
-        }
-        pages.next = page.next;
-        pages.next.is_empty().then(|| std::mem::take(pages))
     }
 }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use ledgermq_access::{Credential, Password};
+use ledgermq_access::Credential;
 use ledgermq_common::devices::{Bindings, CLIENT_ID_BYTES_MAX, Owner, SessionState, Will};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::DEFAULT_TOPIC;
@@ -158,6 +158,8 @@ pub struct Client<'a> {
     pub peer: SocketAddr,
     pub user: Option<&'a str>,
     pub password: &'a [u8],
+    /// The name in its certificate.
+    pub certificate: Option<&'a str>,
     /// The user of a client that names none; may be empty.
     pub anonymous_user: &'a str,
 }
@@ -263,7 +265,7 @@ impl Devices {
         self.0.bindings.subscribe()
     }
 
-    /// Checks the password, and returns the context for [`Self::connect`].
+    /// Checks the credential, and returns the context for [`Self::connect`].
     pub async fn authenticate(&self, client: Client<'_>) -> Result<CallContext, Refused> {
         let mut context = CallContext {
             client_id: client.client_id.to_owned(),
@@ -274,14 +276,21 @@ impl Devices {
             ..CallContext::internal(CALL_TIMEOUT)
         };
         let (guard, user) = (self.router().guard(), client.user.filter(|user| !user.is_empty()));
-        if user.is_none() && !client.anonymous_user.is_empty() && guard.is_on() {
+        // A device with a certificate often sends a user name, but no password.
+        let credential = match guard.password_or_token(user.unwrap_or_default(), client.password) {
+            _ if client.password.is_empty() && client.certificate.is_some() => {
+                client.certificate.map(Credential::Certificate)
+            }
+            Credential::Password(_) if user.is_none() && client.certificate.is_none() => None,
+            credential => Some(credential),
+        };
+        if credential.is_none() && !client.anonymous_user.is_empty() && guard.is_on() {
             if !guard.lets_everybody_in() {
                 guard.has_heard(0, context.deadline).await;
             }
             context.asker = Some(guard.assume(client.anonymous_user));
             guard.authorize(&context, [])?;
         } else {
-            let credential = user.map(|user| Credential::Password(Password::new(user, client.password)));
             context.asker =
                 guard.authenticate(Ok(credential), Some(client.peer.ip()), context.deadline).await?;
         }

@@ -18,9 +18,11 @@ use ledgermq_proto::forward::device_request::{Audit, Watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{CloseReason, Devices, Reply, Request, wire, wrong_reply};
-use crate::request::{CallContext, Refused};
+use crate::request::{Asker, CallContext, Refused};
 use crate::routing::leader_watch::PAUSE;
 
+/// Between two searches for expired tokens. Deliveries stop at once.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_secs(3);
 /// For one poll with its response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,11 +66,18 @@ impl Devices {
     /// Closes each connection when its credential ends.
     pub(super) async fn watch_users(self) {
         let guard = self.router().guard();
-        guard
-            .at_each_change(|| {
-                self.close_all(CloseReason::Unauthorized, |context| guard.has_revoked(context))
-            })
-            .await;
+        let changes = guard.at_each_change(|| {
+            self.close_all(CloseReason::Unauthorized, |context| guard.has_revoked(context))
+        });
+        let expiries = async {
+            while guard.issuer().is_some() && !guard.lets_everybody_in() {
+                sleep(EXPIRY_INTERVAL).await;
+                self.close_all(CloseReason::Unauthorized, |context| {
+                    context.asker.as_ref().is_some_and(Asker::has_expired)
+                });
+            }
+        };
+        tokio::join!(changes, expiries);
     }
 
     async fn poll_home(&self, has_audit: bool) -> Result<Watched, Refused> {

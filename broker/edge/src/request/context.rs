@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledgermq_access::{Identity, Principal};
+use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_common::limits::DEADLINE_MARGIN_MS;
 use ledgermq_proto::admin::OperationFence;
 use tokio::time::Instant;
@@ -52,18 +54,57 @@ impl Eq for Condition {}
 /// Whose request it is, as the node that took it found out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asker {
+    /// A local user, or an external principal with its prefix.
     pub user: Arc<str>,
     /// Log index of the change of users by which it was let in.
     pub users_at: u64,
+    /// The groups in its token.
+    pub groups: Option<Arc<[String]>>,
+    /// When its token expires, in Unix seconds. Only the node that took the request knows and enforces it.
+    pub expires_s: Option<u64>,
+}
+
+/// The clock by which tokens expire. It is the system's, like that of their issuers.
+pub fn now_s() -> u64 {
+    SystemClock.now().get() / 1_000
+}
+
+impl Asker {
+    pub fn new(user: Arc<str>, users_at: u64) -> Self {
+        Self { user, users_at, groups: None, expires_s: None }
+    }
+
+    pub(crate) fn of_token(Identity { name, groups, expires_s }: Identity, users_at: u64) -> Self {
+        Self { user: name, users_at, groups: Some(groups), expires_s: Some(expires_s) }
+    }
+
+    pub fn principal(&self) -> Principal<'_> {
+        Principal { name: &self.user, groups: self.groups.as_deref().unwrap_or_default() }
+    }
+
+    /// The time until its token expires.
+    pub fn lifetime(&self) -> Option<Duration> {
+        Some(Duration::from_millis(
+            self.expires_s?.saturating_mul(1_000).saturating_sub(SystemClock.now().get()),
+        ))
+    }
+
+    pub fn has_expired(&self) -> bool {
+        self.lifetime().is_some_and(|left| left.is_zero())
+    }
 }
 
 /// Says when a client's connection has ended. Who called does not depend on it.
 #[derive(Debug, Clone)]
-pub struct Connection(pub CancellationToken);
+pub struct Connection {
+    pub ended: CancellationToken,
+    /// The name in the client's certificate.
+    pub certificate: Option<Arc<str>>,
+}
 
 impl Connection {
     pub(crate) fn ends(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.0.clone().cancelled_owned()
+        self.ended.clone().cancelled_owned()
     }
 }
 

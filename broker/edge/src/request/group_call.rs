@@ -158,7 +158,9 @@ impl GroupRequest {
                 | Self::AwaitTakenLite(_)
                 | Self::Coordinator(CoordinatorRequest::Watch(_))
                 | Self::Operation(GroupOperation {
-                    operation: Some(Operation::ReadUsers(_) | Operation::WatchQuotas(_))
+                    operation: Some(
+                        Operation::ReadUsers(_) | Operation::ReadAccess(_) | Operation::WatchQuotas(_)
+                    )
                 })
         ) || matches!(
             self.partition_group_operation(),

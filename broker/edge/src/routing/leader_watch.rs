@@ -15,12 +15,12 @@ use super::Router;
 use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse};
 
 /// How long one request waits at a leader.
-const POLL: Duration = Duration::from_secs(20);
+pub(crate) const POLL: Duration = Duration::from_secs(20);
 /// The additional time for its response to arrive.
-const RESPONSE_GRACE: Duration = Duration::from_secs(1);
+pub(crate) const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// Between two requests, so that a rejection or a burst of new clients causes no busy loop.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
+pub(crate) const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
 
 impl Router {
     /// Runs one task for each present and future broker group, until this node stops.

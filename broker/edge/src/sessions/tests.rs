@@ -277,7 +277,7 @@ async fn the_list_has_the_connected_clients_of_every_protocol_in_pages() {
         protocol: "other",
         language: ClientLanguage::Go,
         version: "1.2".to_owned(),
-        asker: Some(Asker { user: "alice".into(), users_at: 1 }),
+        asker: Some(Asker::new("alice".into(), 1)),
         ..client("a")
     };
     sessions.connect(&context, address(2), &readers());

@@ -4,14 +4,15 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use ledgermq_access::credential::of_basic;
+use ledgermq_access::credential::{bearer_token, of_basic, of_token, or_certificate};
 use ledgermq_access::signature::of_grpc;
-use ledgermq_access::{Credential, Presented};
+use ledgermq_access::{Credential, Keys, Presented};
 use ledgermq_edge::Edge;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::records::NewBatch;
-use ledgermq_edge::request::{CallContext, Refused};
+use ledgermq_edge::request::{CallContext, Refused, now_s};
 use ledgermq_proto::messaging::{
     CommitOffsetRequest, CommittedOffsetRequest, GetLatestRequest, StoreBatchRequest,
 };
@@ -23,7 +24,7 @@ use ledgermq_proto::rocketmq::{
     QueryRouteRequest, RecallMessageRequest, ReceiveMessageRequest, Resource, SendMessageRequest, Settings,
     SyncLiteSubscriptionRequest, UpdateOffsetRequest,
 };
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::headers::text;
 
@@ -35,22 +36,57 @@ pub fn client_address(headers: &MetadataMap) -> Option<SocketAddr> {
     text(headers, CLIENT_ADDRESS).parse().ok()
 }
 
+/// Between nodes: the name in the certificate of that client, behind a proof and a space. A nameserver of an older
+/// release passes on any header of a client, so the name alone proves nothing.
+const CLIENT_CERTIFICATE: &str = "x-ledgermq-client-certificate-bin";
+
+fn proven(headers: &MetadataMap, name: &str) -> Vec<u8> {
+    format!("certificate {} {name}", text(headers, CLIENT_ADDRESS)).into_bytes()
+}
+
+/// For a call that a nameserver relays, once it has [`CLIENT_ADDRESS`].
+pub fn relay_certificate(keys: &Keys, headers: &mut MetadataMap, name: Option<&str>) {
+    headers.remove_bin(CLIENT_CERTIFICATE);
+    if let Some(value) = name.and_then(|name| Some(format!("{} {name}", keys.prove(&proven(headers, name))?)))
+    {
+        headers.insert_bin(CLIENT_CERTIFICATE, MetadataValue::from_bytes(value.as_bytes()));
+    }
+}
+
+pub(crate) fn relayed_certificate(keys: &Keys, headers: &MetadataMap) -> Option<Arc<str>> {
+    let value = headers.get_bin(CLIENT_CERTIFICATE)?.to_bytes().ok()?;
+    let (proof, name) = str::from_utf8(&value).ok()?.split_once(' ')?;
+    keys.verifies(&proven(headers, name), proof).then(|| name.into())
+}
+
 /// Authenticates the caller and records the principal in the context.
 pub async fn identify(edge: &Edge, context: &mut CallContext, headers: &MetadataMap) -> Result<(), Refused> {
+    let certificate = context.connection.as_ref().and_then(|connection| connection.certificate.clone());
+    identify_with(edge, context, headers, certificate.as_deref()).await
+}
+
+pub(crate) async fn identify_with(
+    edge: &Edge,
+    context: &mut CallContext,
+    headers: &MetadataMap,
+    certificate: Option<&str>,
+) -> Result<(), Refused> {
     let guard = edge.guard();
     if guard.is_on() {
         let from = context.peer.map(|peer| peer.ip());
-        context.asker = guard.authenticate(credential(headers), from, context.deadline).await?;
+        context.asker = guard.authenticate(credential(headers, certificate), from, context.deadline).await?;
     }
     Ok(())
 }
 
-pub(crate) fn credential(headers: &MetadataMap) -> Presented<'_> {
+pub(crate) fn credential<'r>(headers: &'r MetadataMap, certificate: Option<&'r str>) -> Presented<'r> {
     let authorization = text(headers, "authorization");
-    match of_basic(authorization) {
-        Some(password) => password,
-        None => Ok(of_grpc(authorization, text(headers, "x-mq-date-time"))?.map(Credential::Signature)),
-    }
+    let presented = match (of_basic(authorization), bearer_token(authorization)) {
+        (Some(password), _) => password,
+        (_, Some(token)) => of_token(token, now_s()),
+        _ => Ok(of_grpc(authorization, text(headers, "x-mq-date-time"))?.map(Credential::Signature)),
+    };
+    or_certificate(presented, certificate)
 }
 
 /// A request of the messaging services.

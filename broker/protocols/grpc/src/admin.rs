@@ -116,13 +116,21 @@ pub async fn authenticate(edge: &Edge, callers: Callers, request: &AdminCall) ->
         return Ok(context);
     }
     let connected = request.extensions().get::<ClientConnectInfo>().map(|info| info.peer_addr);
-    context.internal = false;
-    context.peer = match callers {
-        Callers::Clients => connected.or_else(|| request.remote_addr()),
-        Callers::Nodes => access::client_address(headers),
+    let (peer, certificate) = match callers {
+        Callers::Clients => (connected.or_else(|| request.remote_addr()), certificate_of(request)),
+        Callers::Nodes => {
+            (access::client_address(headers), access::relayed_certificate(edge.guard().keys(), headers))
+        }
     };
-    access::identify(edge, &mut context, headers).await.map_err(|refused| status_of(refused.into()))?;
+    (context.internal, context.peer) = (false, peer);
+    let identified = access::identify_with(edge, &mut context, headers, certificate.as_deref()).await;
+    identified.map_err(|refused| status_of(refused.into()))?;
     Ok(context)
+}
+
+/// The name in the certificate of the connection.
+pub fn certificate_of<T>(request: &Request<T>) -> Option<Arc<str>> {
+    request.extensions().get::<ClientConnectInfo>()?.certificate.clone()
 }
 
 #[tonic::async_trait]

@@ -22,7 +22,7 @@ use h2::RecvStream;
 use http_body_util::BodyExt as _;
 use ledgermq_edge::consume::receive::OnOutage;
 use ledgermq_edge::policy::response_budget::ResponseBudget;
-use ledgermq_edge::request::{CallContext, Connection};
+use ledgermq_edge::request::CallContext;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::REPORT_OUTAGES_HEADER;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -70,7 +70,7 @@ impl Calls {
         budget: Arc<ResponseBudget>,
     ) -> Self {
         Self {
-            unfinished: Unfinished::new(front.edge.clone(), info.peer_addr.ip()),
+            unfinished: Unfinished::new(front.edge.clone(), &info),
             front,
             routes,
             info,
@@ -121,7 +121,7 @@ impl Calls {
             *headers = metadata.into_headers();
             return None;
         };
-        let context = CallContext { connection: Some(Connection(self.info.ended.clone())), ..context };
+        let context = CallContext { connection: Some(headers::connection(&self.info)), ..context };
         let on_outage =
             if metadata.contains_key(REPORT_OUTAGES_HEADER) { OnOutage::Error } else { OnOutage::Empty };
         // Freed now, their memory serves the next request while it is still in the processor's cache.

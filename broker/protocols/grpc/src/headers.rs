@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use ledgermq_common::limits::UNARY_DEADLINE_MS_DEFAULT;
 use ledgermq_common::names::excerpt;
+use ledgermq_edge::request::Connection;
 use ledgermq_edge::request::{
     CLIENT_ID_BYTES_MAX, CallContext, ClientLanguage, Code, DEADLINE_MS_MAX, Refused,
 };
+use ledgermq_listener::ClientConnectInfo;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
@@ -69,6 +71,10 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
         internal: false,
         asker: None,
     })
+}
+
+pub(crate) fn connection(info: &ClientConnectInfo) -> Connection {
+    Connection { ended: info.ended.clone(), certificate: info.certificate.clone() }
 }
 
 /// `grpc-timeout`: at most 8 digits and a unit (H, M, S, m, u, n).

@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use async_trait::async_trait;
 use futures_util::Stream;
-use ledgermq_edge::request::{CallContext, ClientLanguage, Connection, Refused};
+use ledgermq_edge::request::{CallContext, ClientLanguage, Refused};
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::messaging::batch_server::Batch;
 use ledgermq_proto::messaging::keys_server::Keys;
@@ -255,7 +255,7 @@ fn bad_headers<T>(request: Request<T>) -> Result<Refused, Status> {
 fn open<T>(request: Request<T>) -> Opened<T> {
     let connection = request.extensions().get::<ClientConnectInfo>();
     let peer = connection.map(|connection| connection.peer_addr);
-    let connection = connection.map(|connection| Connection(connection.ended.clone()));
+    let connection = connection.map(headers::connection);
     let (headers, _, message) = request.into_parts();
     let context = headers::context(&headers, peer);
     let context = context.map(|context| CallContext { connection, ..context });

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use ledgermq_edge::Edge;
-use ledgermq_listener::Reservation;
+use ledgermq_listener::{ClientConnectInfo, Reservation};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
@@ -27,6 +27,7 @@ const PREFIX_BYTES: usize = 5;
 pub(crate) struct Unfinished {
     edge: Edge,
     peer: IpAddr,
+    certificate: Option<Arc<str>>,
     total: Mutex<Total>,
 }
 
@@ -38,13 +39,18 @@ struct Total {
 }
 
 impl Unfinished {
-    pub fn new(edge: Edge, peer: IpAddr) -> Arc<Self> {
+    pub fn new(edge: Edge, info: &ClientConnectInfo) -> Arc<Self> {
         let total = Total {
             bytes: 0,
             reservation: Reservation::default(),
             is_admitted: edge.guard().lets_everybody_in(),
         };
-        Arc::new(Self { edge, peer, total: Mutex::new(total) })
+        Arc::new(Self {
+            edge,
+            peer: info.peer_addr.ip(),
+            certificate: info.certificate.clone(),
+            total: Mutex::new(total),
+        })
     }
 
     /// `headers` is called only while the connection has not authenticated.
@@ -86,12 +92,16 @@ impl Share {
     }
 
     fn resize(&mut self, to: usize) -> Result<(), Status> {
-        let Unfinished { edge, peer, total } = &*self.connection;
+        let Unfinished { edge, peer, certificate, total } = &*self.connection;
         let Total { bytes, reservation, is_admitted } = &mut *total.lock();
         *bytes = *bytes + to - std::mem::replace(&mut self.bytes, to);
         let needs_memory = to > 0 && *bytes > Reservation::CONNECTION_BYTES_FREE;
         if let Some(headers) = self.headers.take_if(|_| needs_memory && !*is_admitted) {
-            let authenticated = edge.guard().authenticate(credential(&headers), Some(*peer), Instant::now());
+            let authenticated = edge.guard().authenticate(
+                credential(&headers, certificate.as_deref()),
+                Some(*peer),
+                Instant::now(),
+            );
             *is_admitted = matches!(authenticated.now_or_never(), Some(Ok(_)));
         }
         reservation.cover(*bytes, *is_admitted).map_err(|error| Status::resource_exhausted(error.to_string()))

@@ -1,16 +1,17 @@
 //! The caller of a request: its address and credential, and the tokens that it can get.
 //!
-//! The credential is the `Authorization` header (`Basic` or `Bearer`), or else the console's cookie, which holds a token.
+//! The credential is the `Authorization` header (`Basic` or `Bearer`), or else the console's cookie, which holds a token,
+//! or else the client's certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use ledgermq_access::credential::of_basic;
-use ledgermq_access::{Credential, Password, Presented, Token};
+use ledgermq_access::credential::{bearer_token, of_basic, of_token};
+use ledgermq_access::{Credential, Password, Presented};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::request::{Asker, CallContext, Code, DEADLINE_MS_MAX};
+use ledgermq_edge::request::{Asker, CallContext, Code, DEADLINE_MS_MAX, now_s};
 use tokio::time::Instant;
 
 use crate::connection::Connection;
@@ -30,7 +31,7 @@ const CLIENT_ID_BYTES_MAX: usize = 255;
 #[derive(Clone)]
 pub struct Client {
     pub(crate) connection: Arc<Connection>,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     is_https: bool,
     id: String,
     user_agent: String,
@@ -45,6 +46,7 @@ enum Secret {
     /// The whole `Authorization` header.
     Basic(String),
     Token(String),
+    Certificate(Arc<str>),
 }
 
 response! {
@@ -69,6 +71,15 @@ impl Client {
         let address = SocketAddr::new(config.client_address(peer.ip(), headers)?, peer.port());
         let forwarded = headers.get("x-forwarded-proto").filter(|_| config.is_trusted_proxy(peer.ip()));
         let user_agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+        // A browser presents its certificate unasked, like a cookie. A proxy's is not that of its clients.
+        let is = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
+        let is_embedded = (is("sec-fetch-site", "cross-site") || is("sec-fetch-site", "same-site"))
+            && !is("sec-fetch-dest", "document");
+        let certificate = connection
+            .info
+            .certificate
+            .clone()
+            .filter(|_| accepts_cookie && !is_embedded && !config.is_trusted_proxy(peer.ip()));
         Ok(Self {
             connection: Arc::clone(connection),
             address,
@@ -77,7 +88,9 @@ impl Client {
             id: client_id(headers)?.unwrap_or_else(|| format!("{PROTOCOL}@{}", address.ip())),
             user_agent: excerpt(user_agent.unwrap_or_default()),
             timeout: timeout(headers)?,
-            secret: Secret::of(headers, accepts_cookie),
+            secret: Secret::of(headers, accepts_cookie)
+                .or(certificate.map(Secret::Certificate))
+                .unwrap_or(Secret::None),
             principal: Err(anonymous()),
         })
     }
@@ -122,8 +135,8 @@ impl Client {
         let presented = match &self.secret {
             Secret::None => Ok(None),
             Secret::Basic(authorization) => of_basic(authorization).unwrap_or(Ok(None)),
-            Secret::Token(token) => Token::parse(token, web.edge().router().now().get() / 1_000)
-                .map(|token| Some(Credential::Token(token))),
+            Secret::Token(token) => of_token(token, now_s()),
+            Secret::Certificate(name) => Ok(Some(Credential::Certificate(name))),
         };
         self.verify(web, presented).await
     }
@@ -138,8 +151,12 @@ impl Client {
         })
     }
 
-    fn cookie(&self, token: &str, lifetime: Duration) -> HeaderValue {
-        let (seconds, secure) = (lifetime.as_secs(), if self.is_https { "; Secure" } else { "" });
+    pub(crate) fn secure_attribute(&self) -> &'static str {
+        if self.is_https { "; Secure" } else { "" }
+    }
+
+    pub(crate) fn cookie(&self, token: &str, lifetime: Duration) -> HeaderValue {
+        let (seconds, secure) = (lifetime.as_secs(), self.secure_attribute());
         let cookie =
             format!("{COOKIE}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
         HeaderValue::try_from(cookie).expect("a token is Base64url")
@@ -147,17 +164,14 @@ impl Client {
 }
 
 impl Secret {
-    fn of(headers: &HeaderMap, accepts_cookie: bool) -> Self {
+    fn of(headers: &HeaderMap, accepts_cookie: bool) -> Option<Self> {
         let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        match authorization.and_then(|value| Some((value, value.split_once(' ')?))) {
-            Some((value, (scheme, _))) if scheme.eq_ignore_ascii_case("Basic") => {
-                Self::Basic(value.to_owned())
-            }
-            Some((_, (scheme, token))) if scheme.eq_ignore_ascii_case("Bearer") => {
-                Self::Token(token.trim().to_owned())
-            }
-            _ => cookie_token(headers).filter(|_| accepts_cookie).map_or(Self::None, Self::Token),
+        let authorization = authorization.unwrap_or_default();
+        if authorization.split_once(' ').is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("Basic")) {
+            return Some(Self::Basic(authorization.to_owned()));
         }
+        let token = bearer_token(authorization).map(str::to_owned);
+        token.or_else(|| cookie_token(headers).filter(|_| accepts_cookie)).map(Self::Token)
     }
 }
 
@@ -203,7 +217,7 @@ fn anonymous() -> Problem {
     )
 }
 
-fn unauthenticated(detail: impl Into<String>) -> Problem {
+pub(crate) fn unauthenticated(detail: impl Into<String>) -> Problem {
     Problem::new(StatusCode::UNAUTHORIZED, Code::Unauthorized.name(), detail)
 }
 
@@ -228,7 +242,7 @@ impl Web {
         }
         let principal = principal
             .ok_or_else(|| unauthenticated("the user is unknown or disabled, or the secret key is wrong"))?;
-        let expires_s = self.edge().router().now().get() / 1_000 + self.0.config.token_lifetime.as_secs();
+        let expires_s = now_s() + self.0.config.token_lifetime.as_secs();
         match guard.issue_token(principal, expires_s) {
             Some(token) => Ok(IssuedToken { token, expires_at_ms: expires_s * 1_000 }),
             None => Err(Problem::of(Code::HaNotAvailable, "the users changed during the request; retry")),

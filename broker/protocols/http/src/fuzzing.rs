@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use ledgermq_access::{Source, Token};
+use ledgermq_access::Source;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::Message;
 use ledgermq_edge::request::validate;
@@ -37,7 +37,7 @@ pub fn request(bytes: &[u8]) {
     if let Some(positions) = Positions::parse(&query) {
         assert_eq!(Positions::parse(&positions.encode()), Some(positions));
     }
-    let _ = Token::parse(&query, 0);
+    let _ = ledgermq_access::credential::of_token(&query, 0);
     let config =
         WebConfig { trusted_proxies: Vec::from_iter(Source::parse("10.0.0.0/8")), ..WebConfig::default() };
     let _ = config.client_address([10, 0, 0, 1].into(), &headers);

@@ -42,6 +42,7 @@ mod receive;
 mod routes;
 mod schema;
 mod send;
+mod sign_on;
 mod site;
 mod sse;
 mod stream;
@@ -62,6 +63,7 @@ pub use self::counters::Counters;
 pub use self::message::NewMessage;
 pub use self::problem::Problem;
 pub use self::send::SendResult;
+pub use self::sign_on::SIGN_ON_COOKIE;
 
 /// The section `[web]` of a broker's configuration.
 #[derive(Debug, Clone, Default)]

@@ -153,6 +153,7 @@ impl Subscription {
                 Err(refused) => Problem::from(refused),
             };
             let has_time = Instant::now() + ATTEMPT_TIME_MIN < answer_by(&context);
+            let has_time = has_time && !edge.guard().has_revoked(&context);
             if !problem.is_outage() || !has_time || edge.router().stopping().is_cancelled() {
                 return Err(problem);
             }

@@ -152,9 +152,11 @@ pub(crate) async fn checks(call: Call, parameters: CheckParameters) -> Result<Ch
     });
     let channel = edge.clients().open_channel(&poll.context, PollSink(Arc::clone(&poll)));
     channel.record_half_message(&topic);
+    let until =
+        edge.guard().poll_end(&call.context, tokio::time::Instant::now() + Duration::from_millis(wait_ms));
     tokio::select! {
         () = poll.arrived.notified() => tokio::time::sleep(GATHER_TIME).await,
-        () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
+        () = tokio::time::sleep_until(until) => {}
         () = edge.router().stopping().cancelled() => {}
     }
     let checks = poll.checks.lock().take().unwrap_or_default();

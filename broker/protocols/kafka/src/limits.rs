@@ -8,6 +8,8 @@ use ledgermq_records::{HEADER_BYTES, RECORD_BYTES_MAX};
 pub(crate) const REQUEST_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// One request of a client that still has to authenticate.
 pub(crate) const ANONYMOUS_REQUEST_BYTES_MAX: usize = 8 * 1024;
+/// The same where it may contain an OIDC token.
+pub(crate) const TOKEN_REQUEST_BYTES_MAX: usize = 24 * 1024;
 /// The buffers of all requests that a node is reading or executing. Beyond it, the node stops reading.
 /// Producers reach it under backpressure, so it leaves a part of the node's request memory to the other protocols.
 pub(crate) const REQUEST_MEMORY_BYTES_MAX: usize = ledgermq_listener::REQUEST_MEMORY_BYTES_MAX / 4 * 3;

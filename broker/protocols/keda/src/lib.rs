@@ -57,12 +57,18 @@ pub fn service(admin: AdminService, closing: CancellationToken) -> ExternalScale
 struct Call {
     trigger: Trigger,
     peer: Option<SocketAddr>,
+    certificate: Option<Arc<str>>,
 }
 
 impl Call {
     fn new(request: &Request<wire::Trigger>) -> Result<Self, Status> {
         let trigger = Trigger::parse(&request.get_ref().metadata).map_err(Status::invalid_argument)?;
-        Ok(Self { trigger, peer: request.extensions().get::<ClientConnectInfo>().map(|info| info.peer_addr) })
+        let info = request.extensions().get::<ClientConnectInfo>();
+        Ok(Self {
+            trigger,
+            peer: info.map(|info| info.peer_addr),
+            certificate: info.and_then(|info| info.certificate.clone()),
+        })
     }
 
     fn metrics(&self, value: u64) -> Response<wire::Metrics> {
@@ -74,12 +80,13 @@ impl Call {
 
 impl Scaler {
     /// Authenticates each time, so that a stream ends when its user loses access.
-    async fn backlog(&self, Call { trigger, peer }: &Call) -> Result<Backlog, Status> {
+    async fn backlog(&self, Call { trigger, peer, certificate }: &Call) -> Result<Backlog, Status> {
         let mut context =
             CallContext { internal: false, protocol: "keda", peer: *peer, ..CallContext::internal(DEADLINE) };
         let guard = self.admin.edge().guard();
-        let principal =
-            guard.authenticate(Ok(trigger.credential()), peer.map(|peer| peer.ip()), context.deadline).await;
+        let presented =
+            ledgermq_access::credential::or_certificate(Ok(trigger.credential()), certificate.as_deref());
+        let principal = guard.authenticate(presented, peer.map(|peer| peer.ip()), context.deadline).await;
         context.asker = principal.map_err(|refused| status_of(refused.into()))?;
         let request = ShowBacklogRequest {
             topic: trigger.topic.clone(),

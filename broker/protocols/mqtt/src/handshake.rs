@@ -39,6 +39,7 @@ pub struct Terms {
 
 pub async fn accept(front: &Arc<Front>, mut stream: Box<ClientStream>) -> Option<Box<Connection>> {
     let (peer, deadline) = (stream.info().peer_addr, Instant::now() + CONNECT_WITHIN);
+    let certificate = stream.info().certificate.clone();
     let is_websocket = stream.first_byte() == Some(b'G');
     let opening = async {
         if is_websocket {
@@ -54,7 +55,7 @@ pub async fn accept(front: &Arc<Front>, mut stream: Box<ClientStream>) -> Option
     let (mut transport, connect) =
         front.leaving.run_until_cancelled(timeout_at(deadline, opening)).await?.ok()??;
     let admitted = match connect {
-        Ok(connect) => admit(front, connect, peer).await,
+        Ok(connect) => admit(front, connect, peer, certificate.as_deref()).await,
         Err(problem) => Err(problem),
     };
     match admitted {
@@ -110,6 +111,7 @@ async fn admit(
     front: &Front,
     mut connect: Connect,
     peer: SocketAddr,
+    certificate: Option<&str>,
 ) -> Result<(Terms, Vec<Property>, Connected, Backlog), Problem> {
     if front.devices.router().drain().is_draining() {
         return Err(Problem::new(
@@ -126,11 +128,16 @@ async fn admit(
         peer,
         user: connect.user.as_deref(),
         password: connect.password.as_deref().unwrap_or_default(),
+        certificate,
         anonymous_user: &front.config.anonymous_user,
     };
     let context = front.devices.authenticate(client).await.map_err(|refused| {
         let reason = match refused.code {
-            Code::Unauthorized if connect.user.is_some() => Reason::BAD_USER_NAME_OR_PASSWORD,
+            Code::Unauthorized
+                if connect.password.is_some() || connect.user.is_some() && certificate.is_none() =>
+            {
+                Reason::BAD_USER_NAME_OR_PASSWORD
+            }
             Code::Unauthorized => Reason::NOT_AUTHORIZED,
             Code::TooManyRequests => Reason::CONNECTION_RATE_EXCEEDED,
             _ => Reason::SERVER_UNAVAILABLE,
@@ -174,7 +181,8 @@ fn negotiate(config: &MqttConfig, connect: &Connect) -> Result<(Terms, Vec<Prope
             Property::TopicAliasMaximum(count) => terms.aliases_max = count.min(TOPIC_ALIASES_MAX),
             Property::RequestProblemInformation(wanted) => terms.wants_reasons = wanted,
             Property::AuthenticationMethod(_) | Property::AuthenticationData(_) => {
-                let text = "enhanced authentication is not supported; send a user name and a password";
+                let text =
+                    "enhanced authentication is not supported; send a password, or a token as the password";
                 return Err(Problem::new(Reason::BAD_AUTHENTICATION_METHOD, text));
             }
             _ => {}

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_access::Credential;
+use ledgermq_access::credential::or_certificate;
 use ledgermq_access::signature::of_remoting;
 use ledgermq_common::{TopicName, rocketmq_names};
 use ledgermq_edge::policy::users::Intent;
@@ -35,7 +36,8 @@ pub async fn admit(front: &Front, connection: &Connection, request: &Frame) -> R
         return Ok(connection.clone());
     }
     let claim = of_remoting(request.ext.iter(), &request.body, request.version);
-    let credential = claim.map(|claim| claim.map(Credential::Signature));
+    let credential =
+        or_certificate(claim.map(|claim| claim.map(Credential::Signature)), connection.certificate());
     let from = connection.peer().ip();
     let asker = guard.authenticate(credential, Some(from), Instant::now() + ANSWER_TIME).await?;
     let user = asker.as_ref().map(|asker| Arc::clone(&asker.user));
@@ -240,11 +242,20 @@ pub(crate) fn intents<'r>(request: &'r Frame, said: &'r Said) -> Vec<Intent<'r>>
         | request::GET_BROKER_CONFIG
         | request::GET_NAMESRV_CONFIG
         | request::GET_PRODUCER_CONNECTION_LIST
-        | request::GET_ALL_PRODUCER_INFO
-        | request::AUTH_GET_USER
-        | request::AUTH_LIST_USER
-        | request::AUTH_GET_ACL
-        | request::AUTH_LIST_ACL => Intent::InspectCluster,
+        | request::GET_ALL_PRODUCER_INFO => Intent::InspectCluster,
+        request::AUTH_GET_USER | request::AUTH_LIST_USER | request::AUTH_GET_ACL | request::AUTH_LIST_ACL => {
+            Intent::InspectAccess
+        }
+        request::AUTH_CREATE_USER
+        | request::AUTH_UPDATE_USER
+        | request::AUTH_DELETE_USER
+        | request::AUTH_CREATE_ACL
+        | request::AUTH_UPDATE_ACL
+        | request::AUTH_DELETE_ACL => Intent::AdministerAccess,
+        request::PUT_KV_CONFIG
+        | request::DELETE_KV_CONFIG
+        | request::WIPE_WRITE_PERM_OF_BROKER
+        | request::ADD_WRITE_PERM_OF_BROKER => Intent::OperateCluster,
         _ => Intent::AdministerCluster,
     }]
 }

@@ -13,6 +13,8 @@
 //!
 //! The server asks on the same connection ([`Connection::ask`]), with numbers of its own.
 
+mod output;
+
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -32,7 +34,7 @@ use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::{FRAME_BYTES_MAX, Frame, FrameError, Opening, decode};
 use ledgermq_remoting::gateway::{DETACH, MARKER};
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -63,8 +65,6 @@ const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// A reset discards unsent bytes, so the last responses get this long to leave the socket.
 const RESET_DELAY: Duration = Duration::from_millis(100);
 const ANSWERS_QUEUED_MAX: usize = 64;
-/// Answers are packed together up to this; a longer body is written from where it lies.
-const PACKED_BYTES_MAX: usize = 64 * 1024;
 const READ_BYTES_MIN: usize = 2 * 1024;
 /// For a client that sends without a pause; only a long frame gets more.
 const READ_BYTES_BUSY: usize = 64 * 1024;
@@ -82,6 +82,8 @@ struct Inner {
     /// Every request and every message names it.
     peer_text: String,
     local: SocketAddr,
+    /// The name in the client's certificate.
+    certificate: Option<Arc<str>>,
     port: Port,
     /// A gateway relays it, and needs a response to every request to know what to replay.
     is_relayed: bool,
@@ -132,6 +134,7 @@ impl Connection {
             peer: info.peer_addr,
             peer_text: info.peer_addr.to_string(),
             local: info.local_addr,
+            certificate: info.certificate.clone().filter(|_| !is_relayed),
             port,
             is_relayed,
             has_authenticated: AtomicBool::new(false),
@@ -175,6 +178,10 @@ impl Connection {
 
     pub fn peer(&self) -> SocketAddr {
         self.0.peer
+    }
+
+    pub(crate) fn certificate(&self) -> Option<&str> {
+        self.0.certificate.as_deref()
     }
 
     pub fn peer_text(&self) -> &str {
@@ -255,7 +262,7 @@ impl Connection {
             language: ClientLanguage::Other,
             version: request.version.to_string(),
             peer: Some(self.0.peer),
-            connection: Some(Presence(self.0.client_gone.clone())),
+            connection: Some(Presence { ended: self.0.client_gone.clone(), certificate: None }),
             internal: false,
             asker: self.1.clone(),
             ..CallContext::internal(wait)
@@ -335,7 +342,7 @@ pub(crate) async fn serve(front: Front, port: Port, mut stream: ClientStream, le
     let (mut read, write) = tokio::io::split(stream);
     let (outbox, queued) = mpsc::channel(ANSWERS_QUEUED_MAX);
     let connection = Connection::new(&info, port, is_relayed, outbox, budget);
-    let writing = tokio::spawn(write_out(write, queued, connection.clone()));
+    let writing = tokio::spawn(output::write_out(write, queued, connection.clone()));
     let mut reader = Reader::new(front.clone(), connection.clone());
     let end = tokio::select! {
         end = reader.run(&mut read, gateway) => end,
@@ -664,85 +671,4 @@ fn http_refusal() -> String {
          content-length: {}\r\n\r\n{text}",
         text.len()
     )
-}
-
-/// Writes what is queued, as much at a time as there is, until the connection is closed.
-/// Returns the stream, still open, if every response was written.
-async fn write_out(
-    mut write: WriteHalf<ClientStream>,
-    mut queued: mpsc::Receiver<Out>,
-    connection: Connection,
-) -> Option<WriteHalf<ClientStream>> {
-    let closing = &connection.0.closing;
-    let written = async {
-        let mut packed = BytesMut::new();
-        let mut awaited = Vec::new();
-        loop {
-            let first = tokio::select! {
-                biased;
-                out = queued.recv() => out,
-                () = closing.cancelled() => queued.try_recv().ok(),
-            };
-            let Some(mut out) = first else { break };
-            loop {
-                if let Out::Frame(_, arrival) = &out
-                    && arrival.is_awaited()
-                {
-                    arrival.begin();
-                    awaited.push(arrival.clone());
-                }
-                let body = pack(out, &mut packed);
-                if !body.is_empty() || packed.len() >= PACKED_BYTES_MAX {
-                    write_all(&mut write, &packed).await?;
-                    packed.clear();
-                    write_all(&mut write, &body).await?;
-                }
-                match queued.try_recv() {
-                    Ok(next) => out = next,
-                    Err(_) => break,
-                }
-            }
-            write_all(&mut write, &packed).await?;
-            packed.clear();
-            write.flush().await?;
-            awaited.drain(..).for_each(|arrival: Arrival| arrival.confirm());
-        }
-        io::Result::Ok(())
-    };
-    let written = written.await;
-    if let Err(error) = &written {
-        tracing::debug!(peer = %connection.0.peer, %error, "failed to write responses");
-    }
-    closing.cancel();
-    written.is_ok().then_some(write)
-}
-
-/// Puts the frame behind what is packed, and returns a body that is too long to be copied.
-fn pack(out: Out, packed: &mut BytesMut) -> bytes::Bytes {
-    let frame = match out {
-        Out::Frame(frame, _) => frame,
-        Out::Text(text) => {
-            packed.extend_from_slice(text.as_bytes());
-            return bytes::Bytes::new();
-        }
-    };
-    if let Err(error) = frame.encode_head(frame.body.len(), packed) {
-        // Nothing of it was written. The client must hear something, or it waits in vain.
-        tracing::error!(code = frame.code, %error, "failed to encode a response");
-        let refusal = frame.answer(response::SYSTEM_ERROR).with_remark(error.to_string());
-        let _ = refusal.encode(packed);
-        return bytes::Bytes::new();
-    }
-    if frame.body.len() >= PACKED_BYTES_MAX {
-        return frame.body;
-    }
-    packed.extend_from_slice(&frame.body);
-    bytes::Bytes::new()
-}
-
-async fn write_all(write: &mut WriteHalf<ClientStream>, bytes: &[u8]) -> io::Result<()> {
-    if bytes.is_empty() {
-        return Ok(());
-    }
-    timeout(IDLE_TIME, write.write_all(bytes)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ledgermq_access::Refusal as AccessRefusal;
 use ledgermq_common::clock::{Clock, UnixMillis};
 use ledgermq_common::delay_levels::DelayLevels;
 use ledgermq_common::{FeatureLevel, GroupId, GroupName, NodeId, QueueId, QueueOffset, Term, TopicName};
@@ -620,6 +621,10 @@ pub fn refused(refusal: Refusal, topic: &str) -> Refused {
         Refusal::UserUnknown | Refusal::RuleUnknown | Refusal::QuotaUnknown => {
             Refused::new(Code::NotFound, refusal.to_string())
         }
+        Refusal::Role(
+            AccessRefusal::UnknownRole | AccessRefusal::NoSuchRoleRule | AccessRefusal::NoSuchMember,
+        ) => Refused::new(Code::NotFound, refusal.to_string()),
+        Refusal::Role(_) => Refused::new(Code::PreconditionFailed, refusal.to_string()),
         Refusal::NotLite | Refusal::LiteBinding => Refused::new(Code::BadRequest, refusal.to_string()),
         Refusal::LiteTopics => Refused::new(Code::LiteTopicQuotaExceeded, refusal.to_string()),
         Refusal::LiteClientQuota | Refusal::LiteSubscriptions => {

@@ -35,6 +35,7 @@
 //! settings, the plan of a receive) is only used to build a command that apply judges again, or is
 //! state this leader has applied in its own term.
 
+mod access_pages;
 mod acknowledge;
 mod append_room;
 mod arrivals;
@@ -78,6 +79,7 @@ mod relocation;
 mod removal;
 mod renewal;
 mod retention;
+mod roles;
 pub mod roster;
 mod sealing;
 mod send_back;

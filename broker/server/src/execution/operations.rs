@@ -91,6 +91,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::Removal(_)
         | Operation::TraceMessage(_)
         | Operation::ListAuditEvents(_)
+        | Operation::ReadAccess(_)
         | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
@@ -115,6 +116,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::RedriveDeadLetters(_)
         | Operation::ResolveTransaction(_)
         | Operation::ChangeUser(_)
+        | Operation::ChangeRole(_)
         | Operation::NoteDeed(_)
         | Operation::AppendAuditEvents(_)
         | Operation::SetLiteTopic(_) => false,
@@ -237,7 +239,13 @@ pub async fn execute(
             Answered::PartitionGroup(super::kafka::partition_groups::execute(hosted, context, of).await?)
         }
         Operation::TraceMessage(request) => Answered::Trace(trace::trace(hosted, request).await?),
-        Operation::ReadUsers(request) => Answered::Users(users::read(hosted, request).await?),
+        Operation::ReadUsers(request) => {
+            Answered::Users(super::access_pages::read_users(hosted, request).await?)
+        }
+        Operation::ReadAccess(request) => Answered::Access(super::access_pages::read(hosted, request).await?),
+        Operation::ChangeRole(request) => {
+            Answered::UserChanged(super::roles::change(hosted, guard, request).await?)
+        }
         Operation::ChangeUser(request) => Answered::UserChanged(users::change(hosted, guard, request).await?),
         Operation::Cut(step) => Answered::Cut(super::cuts::execute(hosted, step).await?),
         Operation::NoteDeed(deed) => Answered::DeedNoted(audit_log::note(hosted, deed).await?),

@@ -1,9 +1,5 @@
 //! Users, on the leader of their home ([`ledgermq_edge::policy::users`]).
 //!
-//! | Bound | Value | Beyond it |
-//! |---|---|---|
-//! | users of a page | 1,000, and 2 MiB | the page ends, with its last name |
-//!
 //! All of it is made of commands that older releases do not know. Below [`features::ACCESS`] it is refused, with what
 //! to do about it.
 
@@ -11,61 +7,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ledgermq_access::effect::{dropped_deny, may_administer};
-use ledgermq_access::{Change, Illegal, PolicyKind, Resource, User, UserKind, UserStatus};
+use ledgermq_access::{
+    Change, Illegal, PolicyKind, Resource, ResourceKind, Role, Rule, User, UserKind, UserStatus,
+};
 use ledgermq_common::features;
 use ledgermq_edge::policy::users::Guard;
-use ledgermq_edge::policy::users::wire::{read_policy, read_rule, write_stored};
+use ledgermq_edge::policy::users::wire::{read_policy, read_rule};
 use ledgermq_edge::request::{Code, NotExecuted, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change as Asked;
 use ledgermq_state::{Answer, ChangeAccess, Command, Deed};
-use prost::Message as _;
-use tokio::time::Instant;
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};
-use super::long_poll::LongPoll;
 use super::offsets::barrier;
 
-const USERS_PER_PAGE_MAX: usize = 1_000;
-const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Between attempts to create the first administrator. No node is ready until it exists, so a leader retries soon.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Returns when the users are others than those known, or the time is up.
-pub async fn read(hosted: &HostedGroup, asked: &wire::ReadUsers) -> Result<wire::UsersPage, Ended> {
-    let ends = Instant::now() + Duration::from_millis(asked.poll_ms);
-    let mut poll = LongPoll::new(hosted, ends, hosted.waiters.users());
-    let mut changed = 0;
-    while poll.next().await? {
-        changed = hosted.state.access_changed();
-        if !asked.after.is_empty() || asked.known != Some(changed) {
-            barrier(hosted).await?;
-            return Ok(page(hosted, &asked.after));
-        }
-    }
-    Ok(wire::UsersPage { changed, ..wire::UsersPage::default() })
-}
-
-fn page(hosted: &HostedGroup, after: &str) -> wire::UsersPage {
-    let (changed, mut users) = hosted.state.users();
-    users.retain(|user| user.name.as_str() > after);
-    users.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-    let mut page = wire::UsersPage { changed, ..wire::UsersPage::default() };
-    let (mut bytes, count) = (0, users.len());
-    for user in users {
-        let stored = write_stored(&user);
-        bytes += stored.encoded_len();
-        page.users.push(stored);
-        if page.users.len() >= USERS_PER_PAGE_MAX || bytes >= PAGE_BYTES_MAX {
-            if page.users.len() < count {
-                page.next = user.name.clone();
-            }
-            break;
-        }
-    }
-    page
-}
 
 pub async fn change(
     hosted: &Arc<HostedGroup>,
@@ -79,7 +37,7 @@ pub async fn change(
     let mut change = change.ok_or_else(|| {
         Refused::new(Code::NotImplemented, "the change is of a kind this node does not know")
     })?;
-    let is_subject = |resource: &Resource| resource.kind == Some(ledgermq_access::ResourceKind::Subject);
+    let is_subject = |resource: &Resource| resource.kind == Some(ResourceKind::Subject);
     let names_subject = match &change {
         Change::SetRules { rules, .. } => rules.iter().any(|rule| is_subject(&rule.resource)),
         Change::DeleteRules { resources, .. } => resources.iter().any(is_subject),
@@ -89,16 +47,26 @@ pub async fn change(
     if names_subject && hosted.state.feature_level() < features::DEVICE_SESSIONS {
         return Err(ledgermq_edge::mqtt::below_level(&hosted.name).into());
     }
-    check_transactional_ids(hosted, &change)?;
+    check_resource_types(hosted, &change)?;
     if let Change::SetRules { rules, .. } = &mut change {
         let is_legacy = hosted.state.feature_level() < features::STRICT_RULES;
         rules.iter_mut().for_each(|rule| rule.is_legacy = is_legacy);
     }
+    let command = ChangeAccess { deed: deed(asked.deed.as_ref()), user: request.username, change };
+    let check = || check_effect(hosted, guard, &command.user, &command.change);
+    propose_checked(hosted, Command::ChangeAccess(command.clone()), check).await
+}
+
+/// Changes of users and roles take turns, so that `check` sees the state to which the command is applied.
+pub(super) async fn propose_checked(
+    hosted: &Arc<HostedGroup>,
+    command: Command,
+    check: impl FnOnce() -> Result<(), Refused>,
+) -> Result<wire::ChangeUserResponse, Ended> {
     let turn = Arc::clone(&hosted.user_change).lock_owned().await;
     barrier(hosted).await?;
-    check_effect(hosted, guard, &request.username, &change)?;
-    let command = ChangeAccess { deed: deed(asked.deed.as_ref()), user: request.username, change };
-    let (leader, command) = (Arc::clone(hosted), Command::ChangeAccess(command).encode(hosted.now()));
+    check()?;
+    let (leader, command) = (Arc::clone(hosted), command.encode(hosted.now()));
     // In a task: the next change must wait for this one, even if its caller does not.
     let proposed = tokio::spawn(async move {
         let _turn = turn;
@@ -115,22 +83,15 @@ fn check_effect(hosted: &HostedGroup, guard: &Guard, name: &str, change: &Change
     // Apply rejects what cannot be done at all.
     let Some(before) = hosted.state.user(name) else { return Ok(()) };
     let Ok(after) = change.clone().made_to(name, Some(&before)) else { return Ok(()) };
-    if let Change::SetRules { policy, rules } = change
-        && let Some((deny, rule)) = dropped_deny(before.rules(*policy), rules)
-    {
-        let why = format!(
-            "`{rule}` would remove `{deny}` from user {name}, because a policy has one rule for each resource; to keep \
-             the Deny, name all denied actions and addresses in one rule of policy Custom, and grant with `ledgermq \
-             admin acl create --policy Default`; to remove it, delete it first or add `--replace` to that command"
-        );
-        return Err(Refused::new(Code::PreconditionFailed, why));
+    if let Change::SetRules { policy, rules } = change {
+        let remedy =
+            "in one rule of policy Custom, and grant with `ledgermq admin acl create --policy Default`";
+        check_denies(&format!("user {name}"), before.rules(*policy), rules, remedy)?;
     }
-    let Some(cluster) = guard.cluster_name() else { return Ok(()) };
-    let administers = |user: &User| may_administer(user, &cluster);
-    if administers(&before)
-        && !after.as_ref().is_some_and(administers)
-        && !hosted.state.users().1.iter().any(|user| user.name != name && administers(user))
-    {
+    let (Some(cluster), roles) = (guard.cluster_name(), hosted.state.roles()) else { return Ok(()) };
+    let administers = |users: &[Arc<User>]| has_administrator(users, &roles, &cluster);
+    let others = || Vec::from_iter(hosted.state.users().1.into_iter().filter(|user| user.name != name));
+    if administers(&[before]) && !administers(after.map(Arc::new).as_slice()) && !administers(&others()) {
         let why = format!(
             "user {name} is the last one that can administer the cluster; create another super user first"
         );
@@ -139,16 +100,40 @@ fn check_effect(hosted: &HostedGroup, guard: &Guard, name: &str, change: &Change
     Ok(())
 }
 
-/// A replica of an older release could not read a command that names a transactional id.
-fn check_transactional_ids(hosted: &HostedGroup, change: &Change) -> Result<(), Refused> {
+pub(super) fn check_denies(
+    holder: &str,
+    present: &[Rule],
+    new: &[Rule],
+    remedy: &str,
+) -> Result<(), Refused> {
+    let Some((deny, rule)) = dropped_deny(present, new) else { return Ok(()) };
+    let why = format!(
+        "`{rule}` would remove `{deny}` from {holder}, because a policy has one rule for each resource; to keep the \
+         Deny, name all denied actions and addresses {remedy}; to remove it, delete it first or add `--replace` to \
+         that command"
+    );
+    Err(Refused::new(Code::PreconditionFailed, why))
+}
+
+/// External principals do not count: their issuer may be down.
+pub(super) fn has_administrator(users: &[Arc<User>], roles: &[Arc<Role>], cluster: &str) -> bool {
+    users.iter().any(|user| may_administer(user, roles.iter().map(Arc::as_ref), cluster))
+}
+
+/// A replica of an older release could not read a command that names a transactional id or an area.
+fn check_resource_types(hosted: &HostedGroup, change: &Change) -> Result<(), Refused> {
     let resources: Vec<&Resource> = match change {
         Change::SetRules { rules, .. } => rules.iter().map(|rule| &rule.resource).collect(),
         Change::DeleteRules { resources, .. } => resources.iter().collect(),
         _ => Vec::new(),
     };
-    let mut named =
-        resources.into_iter().filter(|of| of.kind == Some(ledgermq_access::ResourceKind::TransactionalId));
-    named.try_for_each(|resource| hosted.check_name("resource", &resource.to_string(), features::PRODUCERS))
+    resources.into_iter().try_for_each(|resource| match resource.kind {
+        Some(ResourceKind::TransactionalId) => {
+            hosted.check_name("resource", &resource.to_string(), features::PRODUCERS)
+        }
+        Some(ResourceKind::Admin) => hosted.check_name("resource", &resource.to_string(), features::ROLES),
+        _ => Ok(()),
+    })
 }
 
 fn read_change(request: &wire::ChangeUserRequest) -> Result<Option<Change>, Illegal> {
@@ -185,7 +170,7 @@ fn read_change(request: &wire::ChangeUserRequest) -> Result<Option<Change>, Ille
     }))
 }
 
-fn deed(told: Option<&wire::Deed>) -> Deed {
+pub(super) fn deed(told: Option<&wire::Deed>) -> Deed {
     let wire::Deed { by, from, what } = told.cloned().unwrap_or_default();
     Deed { by, from, what }
 }

@@ -3,11 +3,12 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use ledgermq_access::{check_name, check_secret};
 use ledgermq_edge::policy::users::Guard;
-use ledgermq_edge::policy::users::settings::{AccessMode, read_keys, read_secret_text};
-use ledgermq_listener::{CertificateSource, TlsMode};
+use ledgermq_edge::policy::users::settings::{AccessMode, check_oidc, load_guard, read_secret_text};
+use ledgermq_listener::{Admission, AdmissionError, CertificateSource, TlsMode};
 use ledgermq_peers::PeerTls;
 
 use super::StartError;
@@ -17,15 +18,28 @@ use crate::execution::FirstAdministrator;
 const FIRST_ADMINISTRATOR: &str = "LEDGERMQ_FIRST_ADMINISTRATOR";
 
 pub fn guard(config: &BrokerConfig) -> Result<Guard, InvalidValue> {
-    let path = &config.access.key_file;
-    let keys = read_keys(path).map_err(|reason| refused("access.key_file", path, reason))?;
-    Ok(Guard::new(config.access.mode, keys))
+    let guard = load_guard(config.access.mode, &config.access.key_file, &config.oidc);
+    guard.map_err(|(key, value, reason)| refused(key, &value, reason))
+}
+
+pub fn admission(config: &BrokerConfig, guard: &Arc<Guard>) -> Result<Arc<Admission>, AdmissionError> {
+    let guard = Arc::clone(guard);
+    Admission::load(&config.client_certificates, &config.proxy_protocol, move |from, certificate, why| {
+        guard.note_closed_connection(from, certificate, why);
+    })
 }
 
 /// Opens the key and certificate files as a start would, and writes nothing. Returns warnings.
 pub fn check_files(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
-    let guard = guard(config)?;
-    let mut warnings = Vec::new();
+    let guard = Arc::new(guard(config)?);
+    let mut warnings = admission(config, &guard)?.warnings();
+    warnings.extend(check_oidc(&guard, &config.oidc, config.tls.mode == TlsModeSetting::Enforcing));
+    if !config.oidc.client_id.is_empty() && config.oidc.client_id == config.oidc.audience {
+        warnings.push(
+            "oidc.audience equals oidc.client_id, so the console's ID tokens count as access tokens"
+                .to_owned(),
+        );
+    }
     if let Some(warning) = missing_first_administrator(config) {
         warnings.push(warning);
     } else if !config.access.first_administrator_file.is_empty() {

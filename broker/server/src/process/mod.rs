@@ -132,6 +132,8 @@ pub enum StartError {
     Tls(String),
     #[error(transparent)]
     PeerTls(#[from] PeerTlsError),
+    #[error(transparent)]
+    Admission(#[from] ledgermq_listener::AdmissionError),
     #[error("failed to start the Raft threads: {0}")]
     RaftThreads(std::io::Error),
     #[error("group {name}: {reason}")]
@@ -217,6 +219,7 @@ impl Broker {
         let guard = Arc::new(access::guard(&config)?);
         let mut first_administrator = access::first_administrator(&config, &guard)?;
         let peer_tls = PeerTls::load(&config.peer_tls)?;
+        let admission = access::admission(&config, &guard)?;
         let front_config = front_config(&config)?;
         let data_dir = DataDir::claim(&config.storage.data_dir, &config.cluster.name, config.node_id())?;
         let data_dir = Arc::new(data_dir);
@@ -228,8 +231,9 @@ impl Broker {
             tracing::warn!(%error, "failed to create the reserve file for a full disk");
         }
         let raft = RaftRuntime::start(&config.raft).map_err(StartError::RaftThreads)?;
-        let ports =
-            ports::bind(&config, &data_dir, &peer_tls, &raft).await.inspect_err(|_| data_dir.abandon())?;
+        let ports = ports::bind(&config, &data_dir, &peer_tls, &admission, &raft)
+            .await
+            .inspect_err(|_| data_dir.abandon())?;
         let addrs = BrokerAddrs {
             client: ports.client.local_addr(),
             peer: ports.peer.local_addr(),
@@ -273,13 +277,15 @@ impl Broker {
         let front = Front::new(front_config, edge.clone());
         let certificate = ports.client.certificate();
         let (leaving, drain) = (signals.leaving.subscribe(), Arc::clone(edge.router().drain()));
-        let node = Node::new(&shared, Arc::clone(&executor), certificate, leaving, drain);
+        let node =
+            Node::new(&shared, Arc::clone(&executor), (certificate, Arc::clone(&admission)), leaving, drain);
 
         let mut tasks = JoinSet::new();
         tasks.spawn(spare_room.keep());
         let names = config.hosted_groups().map(|entry| (GroupId(entry.id), groups::name_of(entry)));
         tasks.spawn(Arc::clone(&shared.diverged).scan(Arc::clone(&data_dir), names.collect()));
         tasks.spawn(Arc::clone(&peer_tls).watch(CHECK_INTERVAL));
+        tasks.spawn(admission.watch());
         let sampler = admin::Sampler::new(Arc::clone(&node));
         let admin = admin::service(edge.clone(), Arc::clone(&node), Arc::clone(&sampler));
         let admin = admin.with_audit_journal(data_dir.audit_journal());

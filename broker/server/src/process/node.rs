@@ -10,7 +10,7 @@ use ledgermq_edge::policy::quotas::Quotas;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_edge::routing::drain::Drain;
 use ledgermq_edge::routing::forward::identity::ClusterIdentity;
-use ledgermq_listener::ServedCertificate;
+use ledgermq_listener::{Admission, ServedCertificate};
 use ledgermq_peers::PeerTls;
 use ledgermq_remoting_front::Counters;
 use parking_lot::Mutex;
@@ -41,6 +41,7 @@ pub struct Node {
     clock: SteadyClock,
     peer_tls: Arc<PeerTls>,
     certificate: ServedCertificate,
+    admission: Arc<Admission>,
     stopping: watch::Receiver<bool>,
     drain: Arc<Drain>,
     remoting_counters: Arc<Counters>,
@@ -53,7 +54,7 @@ impl Node {
     pub(super) fn new(
         shared: &Shared,
         executor: Arc<Executor>,
-        certificate: ServedCertificate,
+        (certificate, admission): (ServedCertificate, Arc<Admission>),
         stopping: watch::Receiver<bool>,
         drain: Arc<Drain>,
     ) -> Arc<Self> {
@@ -71,6 +72,7 @@ impl Node {
             clock: shared.clock.clone(),
             peer_tls: Arc::clone(&shared.peer_tls),
             certificate,
+            admission,
             stopping,
             drain,
             remoting_counters: Arc::default(),
@@ -193,7 +195,9 @@ impl Node {
 
     /// Whether this node can authenticate the users of the cluster.
     pub fn access_health(&self) -> Health {
-        self.executor.guard().health()
+        let mut health = self.executor.guard().health();
+        health.warnings.extend(self.admission.warnings());
+        health
     }
 
     /// The certificate of the client ports.

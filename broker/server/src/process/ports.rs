@@ -14,7 +14,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_listener::{CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit};
+use ledgermq_listener::settings::PortName;
+use ledgermq_listener::{
+    Admission, CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit,
+};
 use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
 
@@ -42,6 +45,7 @@ pub async fn bind(
     config: &BrokerConfig,
     data_dir: &DataDir,
     peer_tls: &Arc<PeerTls>,
+    admission: &Arc<Admission>,
     raft: &RaftRuntime,
 ) -> Result<Ports, StartError> {
     let wanted = remoting::wanted(config);
@@ -60,7 +64,10 @@ pub async fn bind(
     let remoting = wanted.into_iter().map(|wanted| {
         let listener = bind_client(wanted.key, &wanted.address, config, data_dir, &limits)?;
         // Gateways authenticate as nodes.
-        Ok((wanted.port, listener.with_nodes(Arc::clone(peer_tls))))
+        Ok((
+            wanted.port,
+            listener.with_nodes(Arc::clone(peer_tls)).with_admission(admission, PortName::Remoting),
+        ))
     });
     let remoting = remoting.collect::<Result<Vec<_>, StartError>>()?;
     let web = web.map(|address| {
@@ -75,6 +82,9 @@ pub async fn bind(
     let mqtt = mqtt.map(|address| bind_mqtt(address, config, data_dir, open_files)).transpose()?;
     let peer = raft.within(|| bind_peer(&config.listen.peer, peer_tls))?;
     let http = bind_http(&config.listen.http).await?;
+    let client = client.with_admission(admission, PortName::Client);
+    let [web, kafka, mqtt] = [(web, PortName::Web), (kafka, PortName::Kafka), (mqtt, PortName::Mqtt)]
+        .map(|(listener, name)| listener.map(|listener| listener.with_admission(admission, name)));
     Ok(Ports { client, peer, http, remoting, web, kafka, mqtt })
 }
 

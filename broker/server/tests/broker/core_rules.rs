@@ -270,7 +270,7 @@ fn the_edge_authorizes_a_request_that_no_front_has_checked() {
     node.config.access.key_file = key_file.path().display().to_string();
     node.start();
     assert!(node.at_edge(async |edge| edge.guard().has_heard(0, Instant::now() + PATIENCE).await));
-    let unknown = Some(Asker { user: "mallory".into(), users_at: 0 });
+    let unknown = Some(Asker::new("mallory".into(), 0));
     for asker in [None, unknown] {
         let refused = send(node, &CallContext { asker, ..context() }, &sent).expect_err("no permission");
         assert_eq!(refused.code, Code::Unauthorized);

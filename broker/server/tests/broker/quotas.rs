@@ -127,7 +127,7 @@ async fn send_as(
     group: &str,
     bytes: usize,
 ) -> Result<u64, Refused> {
-    let asker = Some(Asker { user: user.into(), users_at: 0 });
+    let asker = Some(Asker::new(user.into(), 0));
     let context = CallContext { internal: false, asker, ..CallContext::internal(3 * PATIENCE) };
     let (group, topic) = (GroupName::parse(group).expect("a name"), TopicName::parse(TOPIC).expect("a name"));
     let message = Message::new(topic.clone(), new_id(), vec![b'x'; bytes].into());

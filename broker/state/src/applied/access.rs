@@ -1,4 +1,4 @@
-//! Users with their rules.
+//! Users and roles, with their rules.
 //!
 //! The whole cluster has them once, in the state of one broker group (`broker/edge/src/policy/users/mod.rs` says which); in all
 //! others this part stays empty.
@@ -6,16 +6,21 @@
 //! | Record | Key | Value |
 //! |---|---|---|
 //! | `AccessUser` | `a` 1, number u32 | name, type, status, sealed secret, rules of both policies |
-//! | `AccessChanged` | `a` 2 | log index of the last change: who knows it knows all users |
+//! | `AccessChanged` | `a` 2 | log index of the last change: who knows it knows all users and roles |
+//! | `AccessRole` | `a` 6, number u32 | name, rules, members |
 //!
 //! | Bound | Value | Beyond it |
 //! |---|---|---|
 //! | users | [`USERS_MAX`](ledgermq_common::limits::USERS_MAX) | refused |
+//! | roles | [`ROLES_MAX`] | refused |
+//!
+//! Every local member of a role exists, so a new user never inherits the roles of a deleted one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use ledgermq_access::{self as access, User};
+use ledgermq_access::role::{ROLES_MAX, is_built_in, local_users};
+use ledgermq_access::{self as access, Role, RoleChange, User};
 use ledgermq_common::features;
 use ledgermq_common::limits::USERS_MAX;
 
@@ -23,8 +28,17 @@ use super::Applied;
 use super::apply::Effects;
 use super::audit_log::Audited;
 use crate::answer::{Answer, Refusal};
-use crate::command::ChangeAccess;
+use crate::command::{ChangeAccess, ChangeRole, NoteDeed};
 use crate::records::{Alone, RecordKey, alone, in_map};
+
+const RECENT_MAX: usize = 4_096;
+
+/// The name of a user or role.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Named {
+    User(String),
+    Role(String),
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Access {
@@ -32,11 +46,19 @@ pub(crate) struct Access {
     names: BTreeMap<String, u32>,
     /// Log index of the last change; 0 before the first.
     pub(crate) changed: u64,
+    pub(crate) roles: BTreeMap<u32, Arc<Role>>,
+    /// The last changes, each with the value that `changed` had before it. They are not stored: without them, a node
+    /// reads everything.
+    pub(crate) recent: VecDeque<(u64, Vec<Named>)>,
 }
 
 impl Access {
     pub(crate) fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.users.get(self.names.get(name)?)
+    }
+
+    pub(crate) fn role(&self, name: &str) -> Option<(u32, &Arc<Role>)> {
+        self.roles.iter().find(|(_, role)| role.name == name).map(|(id, role)| (*id, role))
     }
 
     fn load_user(&mut self, id: u32, user: Arc<User>) {
@@ -46,6 +68,7 @@ impl Access {
 }
 
 in_map! { AccessUser: b"a\x01", u32 => Arc<User>, access.users, |applied, id, user| applied.access.load_user(id, user) }
+in_map! { AccessRole: b"a\x06", u32 => Arc<Role>, access.roles }
 alone! { AccessChanged: b"a\x02", u64, access.changed }
 
 impl Applied {
@@ -63,15 +86,23 @@ impl Applied {
         let after = change.made_to(&name, before.as_deref()).map_err(refusal)?.map(Arc::new);
         let last = self.access.users.last_key_value().map_or(0, |(id, _)| *id);
         let id = id.unwrap_or(last + 1);
+        let mut changed = vec![Named::User(name.clone())];
         match &after {
             Some(user) => self.access.load_user(id, Arc::clone(user)),
             None => {
                 self.access.users.remove(&id);
                 self.access.names.remove(&name);
+                for (id, role) in
+                    self.access.roles.iter_mut().filter(|(_, role)| role.members.contains(&name))
+                {
+                    Arc::make_mut(role).members.remove(&name);
+                    self.dirty.insert(RecordKey::AccessRole(*id));
+                    changed.push(Named::Role(role.name.clone()));
+                }
             }
         }
         self.dirty.insert(RecordKey::AccessUser(id));
-        self.note_access_change(effects);
+        self.note_access_change(changed, effects);
         let without_secret = |user: Option<Arc<User>>| {
             user.map(|user| Arc::new(User { secret: Vec::new(), ..Arc::unwrap_or_clone(user) }))
         };
@@ -80,14 +111,44 @@ impl Applied {
         Ok(Answer::Noted)
     }
 
+    pub(super) fn change_role(
+        &mut self,
+        command: ChangeRole,
+        effects: &mut Effects,
+    ) -> Result<Answer, Refusal> {
+        let ChangeRole { deed, role: name, change } = command;
+        if let RoleChange::Grant(members) = &change
+            && local_users(members).any(|user| self.access.user(user).is_none())
+        {
+            return Err(Refusal::UserUnknown);
+        }
+        let (id, before) = self.access.role(&name).unzip();
+        let after = change.made_to(&name, before.map(Arc::as_ref)).map_err(refusal)?;
+        if id.is_none() && !is_built_in(&name) && self.access.roles.len() >= ROLES_MAX {
+            return Err(refusal(access::Refusal::TooManyRoles));
+        }
+        let id = id.unwrap_or(self.access.roles.last_key_value().map_or(0, |(id, _)| *id) + 1);
+        match after {
+            Some(role) => self.access.roles.insert(id, Arc::new(role)),
+            None => self.access.roles.remove(&id),
+        };
+        self.dirty.insert(RecordKey::AccessRole(id));
+        self.note_access_change(vec![Named::Role(name)], effects);
+        Ok(self.note_deed(NoteDeed { deed }))
+    }
+
     /// Deny rules for subjects apply to the bound topics, so nodes must load both again.
     pub(super) fn note_binding_change(&mut self, effects: &mut Effects) {
         if self.feature_level() >= features::STRICT_RULES && !self.access.users.is_empty() {
-            self.note_access_change(effects);
+            self.note_access_change(Vec::new(), effects);
         }
     }
 
-    fn note_access_change(&mut self, effects: &mut Effects) {
+    fn note_access_change(&mut self, changed: Vec<Named>, effects: &mut Effects) {
+        if self.access.recent.len() == RECENT_MAX {
+            self.access.recent.pop_front();
+        }
+        self.access.recent.push_back((self.access.changed, changed));
         self.access.changed = self.applying_index.get();
         self.dirty.insert(RecordKey::AccessChanged(Alone));
         effects.access = true;
@@ -100,5 +161,6 @@ fn refusal(refusal: access::Refusal) -> Refusal {
         access::Refusal::Unknown => Refusal::UserUnknown,
         access::Refusal::NoSuchRule => Refusal::RuleUnknown,
         access::Refusal::TooManyRules => Refusal::TooManyRules,
+        of_role => Refusal::Role(of_role),
     }
 }

@@ -223,6 +223,7 @@ impl Applied {
             }
             Command::SetPops(command) => self.set_pops(command, effects),
             Command::ChangeAccess(command) => self.change_access(command, effects),
+            Command::ChangeRole(command) => self.change_role(command, effects),
             Command::NoteDeed(command) => Ok(self.note_deed(command)),
             Command::AppendAudit(command) => self.append_audit(command, payload_at, effects),
             Command::ConnectDevice(command) => Ok(Answer::Device(self.connect_device(command, effects))),

@@ -3,18 +3,22 @@
 //! | Kind | Body |
 //! |---|---|
 //! | `ChangeAccess` | deed, user text, change |
+//! | `ChangeRole` | deed, role text, role change |
 //! | `NoteDeed` | deed |
 //!
 //! | Part | Bytes |
 //! |---|---|
 //! | deed | who did it text, from where text, what it was text; the leader's words, which stay as they are |
 //! | change | u8 and by that: 1 create (type u8, status u8, secret), 2 update (each of them or 0, the secret as a list of none or one), 3 delete, 4 set rules (policy u8, rules), 5 delete rules (policy u8, list of resources) |
+//! | role change | u8 and by that: 1 create, 2 delete, 3 set rules (list), 4 delete rules (list of resources), 5 grant and 6 revoke (list of texts) |
 //! | rule | resource text, actions u8 as bits, list of addresses as texts, flags u8 (1 allows; 2 not legacy, from feature level 4) |
 //!
 //! Types, statuses, policies and actions have the numbers of `ledgermq_access`.
 
 use bytes::{BufMut as _, BytesMut};
-use ledgermq_access::{Actions, Change, PolicyKind, Resource, Rule, Source, User, UserKind, UserStatus};
+use ledgermq_access::{
+    Actions, Change, PolicyKind, Resource, Role, RoleChange, Rule, Source, User, UserKind, UserStatus,
+};
 
 use super::wire::{FieldReader, MalformedField, put_text};
 use crate::encoded::{Encoded, encoded_fields};
@@ -36,12 +40,21 @@ pub struct ChangeAccess {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeRole {
+    pub deed: Deed,
+    pub role: String,
+    pub change: RoleChange,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteDeed {
     pub deed: Deed,
 }
 
 encoded_fields!(Deed { by, from, what });
 encoded_fields!(ChangeAccess { deed, user, change });
+encoded_fields!(ChangeRole { deed, role, change });
+encoded_fields!(Role { name, rules, members });
 encoded_fields!(NoteDeed { deed });
 encoded_fields!(User { name, kind, status, secret, custom, default });
 
@@ -175,6 +188,37 @@ impl Encoded for Change {
                 policy: Encoded::read(reader, "policy")?,
                 resources: Encoded::read(reader, "resources")?,
             },
+            _ => return Err(reader.malformed(field)),
+        })
+    }
+}
+
+impl Encoded for RoleChange {
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u8(match self {
+            Self::Create => 1,
+            Self::Delete => 2,
+            Self::SetRules(_) => 3,
+            Self::DeleteRules(_) => 4,
+            Self::Grant(_) => 5,
+            Self::Revoke(_) => 6,
+        });
+        match self {
+            Self::Create | Self::Delete => {}
+            Self::SetRules(rules) => rules.put(out),
+            Self::DeleteRules(resources) => resources.put(out),
+            Self::Grant(members) | Self::Revoke(members) => members.put(out),
+        }
+    }
+
+    fn read(reader: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        Ok(match reader.u8(field)? {
+            1 => Self::Create,
+            2 => Self::Delete,
+            3 => Self::SetRules(Encoded::read(reader, "rules")?),
+            4 => Self::DeleteRules(Encoded::read(reader, "resources")?),
+            5 => Self::Grant(Encoded::read(reader, "members")?),
+            6 => Self::Revoke(Encoded::read(reader, "members")?),
             _ => return Err(reader.malformed(field)),
         })
     }

@@ -64,7 +64,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{FeatureLevel, Newer, features};
 
-pub use access::{ChangeAccess, Deed, NoteDeed};
+pub use access::{ChangeAccess, ChangeRole, Deed, NoteDeed};
 pub use append::{AppendMessages, AppendedMessage, encode_append, encoded_append_bytes};
 pub use audit_log::{AppendAudit, AuditHead, encode_append_audit};
 pub use batch::{BatchTopic, StoreBatch, encode_batch, encoded_batch_bytes};
@@ -332,6 +332,7 @@ commands! {
     130 ChangeAccess(ChangeAccess) since ACCESS,
     131 NoteDeed(NoteDeed) since ACCESS,
     132 AppendAudit(AppendAudit) since AUDIT_LOG,
+    133 ChangeRole(ChangeRole) since ROLES,
     140 SetRoster(Roster) since ROSTERS,
     141 JoinTopic(JoinTopic) since ROSTERS,
     150 AutoCreateConsumerGroup(CreateConsumerGroup) since GROUP_EXPIRY,

@@ -1,10 +1,10 @@
 //! Users and what administrators did.
 
-use ledgermq_access::{Actions, Change, PolicyKind, Resource, Rule, UserKind, UserStatus};
+use ledgermq_access::{Actions, Change, PolicyKind, Resource, RoleChange, Rule, UserKind, UserStatus};
 
 use super::*;
 use crate::applied::audit_log::{DEEDS_BYTES_MAX, DEEDS_MAX};
-use crate::{Audited, ChangeAccess, Deed, NoteDeed};
+use crate::{Audited, ChangeAccess, ChangeRole, Deed, NoteDeed};
 
 fn deed(what: &str) -> Deed {
     Deed { by: "root".to_owned(), from: "10.0.0.1".to_owned(), what: what.to_owned() }
@@ -17,6 +17,30 @@ fn change(replica: &mut Replica, user: &str, change: Change) -> Answer {
 
 fn create(secret: &[u8]) -> Change {
     Change::Create { kind: UserKind::Normal, status: UserStatus::Enabled, secret: secret.to_vec() }
+}
+
+/// A step of a random program.
+pub(super) fn step(user: u8, kind: u8) -> Command {
+    let (deed, policy, name) = (deed("tries"), PolicyKind::Custom, format!("user-{user}"));
+    let resource = Resource::parse("Topic:a*").expect("a resource");
+    let rules =
+        vec![Rule { resource, actions: Actions::PUB, sources: Vec::new(), allows: true, is_legacy: true }];
+    let of_user =
+        |change| Command::ChangeAccess(ChangeAccess { deed: deed.clone(), user: name.clone(), change });
+    let role = ["viewer", "shop"][usize::from(user) % 2].to_owned();
+    let of_role = |change| Command::ChangeRole(ChangeRole { deed: deed.clone(), role, change });
+    match kind {
+        0 | 1 => of_user(create(&[kind])),
+        2 => of_user(Change::Delete),
+        3 => of_user(Change::SetRules { policy, rules }),
+        4 => of_user(Change::DeleteRules { policy, resources: Vec::new() }),
+        5 => Command::NoteDeed(NoteDeed { deed: deed.clone() }),
+        6 => of_role(RoleChange::Create),
+        7 => of_role(RoleChange::Delete),
+        8 => of_role(RoleChange::SetRules(rules)),
+        9 => of_role(RoleChange::Revoke(vec![name.clone()])),
+        _ => of_role(RoleChange::Grant(vec![name.clone()])),
+    }
 }
 
 fn names(replica: &Replica) -> Vec<String> {
@@ -84,4 +108,33 @@ fn a_group_of_the_first_release_has_no_users() {
     let mut replica = Replica::at_first_level();
     assert_eq!(change(&mut replica, "alice", create(b"sealed")), Answer::Refused(Refusal::Malformed));
     assert_eq!(replica.state.users(), (0, Vec::new()));
+}
+
+#[test]
+fn a_deleted_user_leaves_its_roles_and_a_node_reads_only_what_has_changed() {
+    let mut replica = Replica::in_memory();
+    let grant = |replica: &mut Replica, member: &str| {
+        let change = RoleChange::Grant(vec![member.to_owned()]);
+        replica.propose(&Command::ChangeRole(ChangeRole {
+            deed: deed("grants"),
+            role: "viewer".to_owned(),
+            change,
+        }))
+    };
+    assert_eq!(grant(&mut replica, "alice"), Answer::Refused(Refusal::UserUnknown));
+    for user in ["alice", "bob"] {
+        change(&mut replica, user, create(b"s"));
+        assert_eq!(grant(&mut replica, user), Answer::Noted);
+    }
+    let known = replica.state.access_changed();
+    change(&mut replica, "alice", Change::Delete);
+    let viewer = replica.state.roles().remove(0);
+    assert_eq!(Vec::from_iter(&viewer.members), ["bob"]);
+    let changes = vec![
+        crate::Accessor::User("alice".to_owned(), None),
+        crate::Accessor::Role("viewer".to_owned(), Some(viewer)),
+    ];
+    assert_eq!(replica.state.access_since(Some(known)), (replica.state.access_changed(), true, changes));
+    let (_, is_delta, all) = replica.state.access_since(Some(known + 1_000));
+    assert_eq!((is_delta, all.len()), (false, 2), "a position from another history");
 }

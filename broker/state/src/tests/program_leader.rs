@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use ledgermq_access::{Actions, Change, PolicyKind, Resource, Rule, UserKind, UserStatus};
-
 use super::dead_letters::letter;
 use super::lite::{lite_message, lite_parent};
 use super::members::member;
@@ -586,31 +584,7 @@ impl Leader {
                 self.propose_command(&Command::SetMixedTopic(set));
             }
             Step::Device(step) => drop(self.propose(super::device_steps::command(&self.replica, step))),
-            Step::ChangeAccess(user, change) => {
-                let deed =
-                    Deed { by: "root".to_owned(), from: "10.0.0.1".to_owned(), what: "tries".to_owned() };
-                let rule = |actions| Rule {
-                    resource: Resource::parse("Topic:a*").expect("a resource"),
-                    actions,
-                    sources: Vec::new(),
-                    allows: true,
-                    is_legacy: true,
-                };
-                let policy = PolicyKind::Custom;
-                let change = match change {
-                    0 | 1 => Change::Create {
-                        kind: UserKind::Normal,
-                        status: UserStatus::Enabled,
-                        secret: vec![*change],
-                    },
-                    2 => Change::Delete,
-                    3 => Change::SetRules { policy, rules: vec![rule(Actions::PUB)] },
-                    4 => Change::DeleteRules { policy, resources: Vec::new() },
-                    _ => return self.propose_command(&Command::NoteDeed(NoteDeed { deed })),
-                };
-                let user = format!("user-{user}");
-                self.propose_command(&Command::ChangeAccess(ChangeAccess { deed, user, change }));
-            }
+            Step::ChangeAccess(user, change) => self.propose_command(&super::access::step(*user, *change)),
             Step::Partitions(kind, a, b) => {
                 self.propose_command(&super::partition_groups::step(&self.replica.state, *kind, *a, *b));
             }

@@ -233,7 +233,7 @@ pub(super) fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
         1 => (1u32..5, proptest::option::of(0u32..5), 2u8..8)
             .prop_map(|(topic, read, perm)| Step::Configure(topic, read, perm)),
         8 => any::<(u8, u8, u8)>().prop_map(|(kind, a, b)| Step::Partitions(kind, a, b)),
-        2 => (0u8..4, 0u8..6).prop_map(|(user, change)| Step::ChangeAccess(user, change)),
+        2 => (0u8..4, 0u8..12).prop_map(|(user, change)| Step::ChangeAccess(user, change)),
         1 => (0usize..3, 0u64..3).prop_map(|(topic, rate)| Step::ChangeQuota(topic, rate)),
         3 => prop_oneof![0u64..30_000, 500_000u64..700_000].prop_map(Step::Pass),
         3 => (0u64..60_000, proptest::option::of(0u64..2_000_000))

@@ -134,7 +134,13 @@ spec:
             - {name: {{ $name }}, mountPath: /etc/ledgermq/{{ $name }}, readOnly: true}
             {{- end }}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - name: tmp
           emptyDir: {}
         - name: config

@@ -14,6 +14,7 @@ use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use super::features::{self, Feature, Features};
+use super::identities::Identities;
 
 pub const WRITER: &str = "writer";
 pub const READER: &str = "reader";
@@ -74,6 +75,7 @@ pub struct Progress {
 pub struct Context {
     pub seed: u64,
     pub features: Features,
+    pub identities: Identities,
     began: Instant,
     /// By protocol.
     addresses: BTreeMap<Feature, Vec<String>>,
@@ -95,7 +97,12 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(seed: u64, features: Features, cluster: &Cluster) -> anyhow::Result<Self> {
+    pub fn new(
+        seed: u64,
+        features: Features,
+        identities: Identities,
+        cluster: &Cluster,
+    ) -> anyhow::Result<Self> {
         let split = |list: String| list.split([';', ',']).map(str::to_owned).collect::<Vec<_>>();
         let addresses = [
             (Feature::Grpc, split(cluster.broker_access_points())),
@@ -107,6 +114,7 @@ impl Context {
         Ok(Self {
             seed,
             features,
+            identities,
             began: Instant::now(),
             addresses: addresses.into(),
             accounts: Mutex::default(),
@@ -151,7 +159,13 @@ impl Context {
 }
 
 pub fn has_users(features: &Features) -> bool {
-    [Feature::DisableUser, Feature::ChangePassword, Feature::DenyRule].iter().any(|it| features.contains(it))
+    let steps = [Feature::DisableUser, Feature::ChangePassword, Feature::DenyRule, Feature::Block];
+    has_roles(features) || steps.iter().any(|it| features.contains(it))
+}
+
+/// Each user then has a role of its name, which its certificate and the group in its token have too.
+pub fn has_roles(features: &Features) -> bool {
+    [Feature::Roles, Feature::Tokens, Feature::Certificates].iter().any(|it| features.contains(it))
 }
 
 pub fn password(user: &str) -> String {
@@ -198,6 +212,14 @@ impl Actor {
 
     pub fn address(&mut self) -> String {
         self.addresses(self.protocol).swap_remove(0)
+    }
+
+    /// A new one, if the client is to use a token in place of its password.
+    pub fn token(&self) -> Option<String> {
+        self.context
+            .identities
+            .token(self.credentials.as_ref()?)
+            .filter(|_| self.context.uses(Feature::Tokens))
     }
 
     pub fn is_calm(&self) -> bool {

@@ -11,8 +11,9 @@ use ledgermq_cluster::{Cluster, ClusterPlan, Remoting};
 use tokio::task::JoinSet;
 
 use super::clients::grpc::checking_producer;
-use super::context::{Context, has_users};
+use super::context::{Context, READER, WRITER, has_users};
 use super::features::{Feature, Features};
+use super::identities::Identities;
 use super::operator::{Operator, schedule};
 use super::{readers, writers};
 use crate::operate::site::{Shell, Site, administrator};
@@ -38,11 +39,23 @@ pub async fn run(
     settings: &Settings,
     dir: &Path,
 ) -> anyhow::Result<Arc<Context>> {
-    let site = start(seed, features, settings, dir)?;
-    let context = Arc::new(Context::new(seed, features.clone(), &site.cluster)?);
-    context.exercised.lock().extend(features.intersection(
-        &[Feature::TwoGroups, Feature::ThreeGroups, Feature::OtherNodes, Feature::FourThreads].into(),
-    ));
+    let identities = Identities::new(features, [READER, WRITER], dir).await?;
+    let site = start(seed, features, settings, &identities.broker_settings, dir)?;
+    let context = Arc::new(Context::new(seed, features.clone(), identities, &site.cluster)?);
+    let (mut renewing, shared) = (JoinSet::new(), Arc::clone(&context));
+    renewing.spawn(async move { shared.identities.keep_renewing().await });
+    context.exercised.lock().extend(
+        features.intersection(
+            &[
+                Feature::TwoGroups,
+                Feature::ThreeGroups,
+                Feature::OtherNodes,
+                Feature::FourThreads,
+                Feature::Roles,
+            ]
+            .into(),
+        ),
+    );
     let mut operator = Operator::new(site, &context);
     operator.prepare().await.with_context(|| format!("cannot set up the cluster in {}", dir.display()))?;
     context.events.lock().clear();
@@ -52,7 +65,13 @@ pub async fn run(
     Ok(context)
 }
 
-fn start(seed: u64, features: &Features, settings: &Settings, dir: &Path) -> anyhow::Result<Site> {
+fn start(
+    seed: u64,
+    features: &Features,
+    settings: &Settings,
+    more: &[String],
+    dir: &Path,
+) -> anyhow::Result<Site> {
     // Each claimed port holds a file descriptor, and the previous run has ended.
     ledgermq_cluster::release_ports();
     let groups = 1 + features.intersection(&[Feature::TwoGroups, Feature::ThreeGroups].into()).count() as u32;
@@ -63,7 +82,7 @@ fn start(seed: u64, features: &Features, settings: &Settings, dir: &Path) -> any
         auto_create_topics: false,
         worker_threads: if features.contains(&Feature::FourThreads) { 4 } else { 1 },
         segment_size_bytes: 32 << 20,
-        broker_settings: BROKER_SETTINGS.map(str::to_owned).into(),
+        broker_settings: [&BROKER_SETTINGS.map(str::to_owned), more].concat(),
         administrator: has_users(features).then(administrator),
         faulty_network,
         network_seed: seed,

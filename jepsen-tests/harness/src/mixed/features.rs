@@ -76,6 +76,12 @@ pub enum Feature {
     PointInTime,
     /// Each broker has four worker threads instead of one.
     FourThreads,
+    /// Permissions come from roles.
+    Roles,
+    /// All but RocketMQ 4 clients have OIDC tokens, which expire within seconds. The signing key keeps changing.
+    Tokens,
+    /// The SDK's clients have certificates.
+    Certificates,
     /// An existing topic is created again.
     CreateAgain,
     /// A topic has fewer write queues, or a read-only broker group, for a while.
@@ -100,6 +106,8 @@ pub enum Feature {
     ChangePassword,
     /// A rule denies reading a topic for a while.
     DenyRule,
+    /// A principal has the role `blocked` for a while.
+    Block,
     /// A broker group is added.
     AddGroup,
     /// The last broker group is removed. It has no compacted topic, and none that Kafka clients use.
@@ -144,7 +152,8 @@ impl Feature {
     pub fn prerequisites(self) -> &'static [Self] {
         match self {
             Grpc | Remoting | Kafka | Mqtt | Http => &[],
-            AutoBatching | Streams => &[Grpc],
+            AutoBatching | Streams | Certificates => &[Grpc],
+            Tokens => &[Grpc, Kafka, Mqtt, Http],
             Compression => &[Remoting, Kafka],
             Fifo | Delays | Transactions | Nacks | Reset => &[Grpc, Http],
             Recalls => &[Delays],
@@ -170,6 +179,7 @@ impl Feature {
         match self {
             Grpc | Remoting | Kafka | Mqtt | Http | Recalls | Tombstones | Compaction => 70,
             Spread | Rebind | RemoveGroup => 40,
+            Roles | Tokens | Certificates => 25,
             _ if self.is_step() => 25,
             _ => 50,
         }

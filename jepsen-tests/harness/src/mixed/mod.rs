@@ -17,6 +17,7 @@ mod clients;
 mod context;
 mod episode;
 mod features;
+mod identities;
 mod operator;
 mod readers;
 mod report;

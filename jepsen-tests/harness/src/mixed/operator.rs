@@ -18,7 +18,7 @@ use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_faultnet::{Dice, Link};
 use tokio::time::sleep;
 
-use super::context::{Context, READER, Topic, WRITER, has_users, password};
+use super::context::{Context, READER, Topic, WRITER, has_roles, has_users, password};
 use super::features::{self, Feature};
 use super::readers::lease_groups;
 use crate::operate::files;
@@ -104,7 +104,12 @@ impl Operator {
         if has_users(&self.context.features) {
             for user in [WRITER, READER] {
                 self.set_password("create", user, &password(user)).await?;
-                self.admin(&format!("acl create {user} --resources * --actions Pub,Sub")).await?;
+                if has_roles(&self.context.features) {
+                    self.admin(&format!("role create {user}")).await?;
+                    self.admin(&format!("role grant {user} {user} cert:{user} oidc-group:{user}")).await?;
+                }
+                self.admin(&format!("acl create {} --resources * --actions Pub,Sub", self.holder(user)))
+                    .await?;
             }
         }
         for topic in self.context.topics() {
@@ -168,13 +173,18 @@ impl Operator {
             }
             Feature::DisableUser => {
                 self.admin(&format!("user update {user} --status disable")).await?;
-                self.hold_ban(user, None).await?;
+                self.block_others(user).await?;
                 self.admin(&format!("user update {user} --status enable")).await?;
             }
             Feature::ChangePassword => {
                 self.set_password("update", user, "a-secret-that-no-client-has").await?;
-                self.hold_ban(user, None).await?;
+                self.block_others(user).await?;
                 self.set_password("update", user, &password(user)).await?;
+            }
+            Feature::Block => {
+                self.admin(&format!("role grant blocked {user}")).await?;
+                self.block_others(user).await?;
+                self.admin(&format!("role revoke blocked {user}")).await?;
             }
             Feature::DenyRule => self.deny(topic).await?,
             Feature::AddGroup => self.add_group().await?,
@@ -318,7 +328,7 @@ impl Operator {
 
     /// An MQTT session skips the messages that a rule denies.
     async fn deny(&mut self, topic: Topic) -> anyhow::Result<()> {
-        let rule = format!("{READER} --resources Topic:{}", topic.name());
+        let rule = format!("{} --resources Topic:{}", self.holder(READER), topic.name());
         self.admin(&format!("acl create {rule} --actions Sub --decision Deny")).await?;
         self.hold_ban(READER, Some(topic)).await?;
         self.admin(&format!("acl delete {rule}")).await?;
@@ -326,6 +336,21 @@ impl Operator {
         let denied = self.end_of_backlog(Reason::Denied, topic);
         self.record(Change { subscribers: Clients::Only("mqtt-reader".into()), ..denied });
         Ok(())
+    }
+
+    /// Who has the rules of a user.
+    fn holder(&self, user: &str) -> String {
+        format!("{}{user}", if has_roles(&self.context.features) { "Role:" } else { "" })
+    }
+
+    /// Holds the ban of a local user, and extends it to the clients that have its token or certificate.
+    async fn block_others(&mut self, user: &str) -> anyhow::Result<()> {
+        if !has_roles(&self.context.features) {
+            return self.hold_ban(user, None).await;
+        }
+        self.admin(&format!("role grant blocked oidc:{user} cert:{user}")).await?;
+        self.hold_ban(user, None).await?;
+        self.admin(&format!("role revoke blocked oidc:{user} cert:{user}")).await
     }
 
     async fn hold_ban(&mut self, user: &str, topic: Option<Topic>) -> anyhow::Result<()> {

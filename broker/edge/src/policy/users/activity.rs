@@ -90,6 +90,10 @@ impl Activity {
         let entry = match entries.get_mut(&key) {
             Some(entry) => entry,
             None => {
+                // External principals have no limit on their number, so they share their overflow.
+                let is_full =
+                    sizes.get(&self.hasher.hash_one(class)).is_some_and(|size| *size >= OF_CLASS_MAX);
+                let by = by.find(':').filter(|_| is_full).map_or(by, |colon| &by[..=colon]);
                 let owners = [self.hasher.hash_one(class), self.hasher.hash_one((class, by))];
                 let [of_class, of_user] = owners.map(|owner| sizes.get(&owner).copied().unwrap_or(0));
                 let is_beyond = of_class >= OF_CLASS_MAX || of_user >= OF_USER_MAX;

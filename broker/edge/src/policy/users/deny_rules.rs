@@ -162,6 +162,7 @@ fn filter_result(
         | Answered::QuotaRules(_)
         | Answered::QuotaLevels(_)
         | Answered::Users(_)
+        | Answered::Access(_)
         | Answered::UserChanged(_)
         | Answered::DeedNoted(_)
         | Answered::Cut(_)

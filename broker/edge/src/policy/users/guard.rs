@@ -10,6 +10,7 @@
 //! `ledgermq admin acl test`.
 
 mod device_topics;
+pub mod external;
 mod rejections;
 mod revocation;
 mod scram;
@@ -21,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ledgermq_access::{AUDIT_TOPIC, Credential, Judgement, Keys, Need, Presented, ResourceKind, User, Users};
 use ledgermq_common::names::excerpt;
-use ledgermq_common::subjects::DEFAULT_TOPIC;
+use ledgermq_oidc::Issuer;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -42,6 +43,7 @@ const NAMED_MAX: usize = 8;
 pub struct Guard {
     mode: AccessMode,
     keys: Keys,
+    issuer: Option<Arc<Issuer>>,
     known: watch::Sender<Option<Arc<Known>>>,
     rejections: rejections::Rejections,
     activity: Activity,
@@ -108,15 +110,10 @@ impl Guard {
 
     /// These are all users from now on.
     pub fn learn(&self, cluster: &str, changed: u64, users: &[User]) {
-        self.learn_with(cluster, changed, users, None);
+        self.learn_users(cluster, changed, Users::new(users, &self.keys));
     }
 
-    /// `bound` are the topics that store subjects. They matter only if a rule denies subjects.
-    pub fn learn_with(&self, cluster: &str, changed: u64, users: &[User], bound: Option<Vec<String>>) {
-        let mut users = Users::new(users, &self.keys);
-        if let Some(bound) = bound {
-            users = users.with_device_topics(DEFAULT_TOPIC, bound);
-        }
+    pub fn learn_users(&self, cluster: &str, changed: u64, users: Users) {
         if let Some(problem) = key_mismatch(&users) {
             tracing::warn!("{problem}");
         }
@@ -151,11 +148,12 @@ impl Guard {
                 (key_mismatch(users), 2 * users.sealed_by_others().count() > users.count_enabled())
             }
         };
-        let problems = Vec::from_iter(problem);
+        // Local users work without the issuer.
+        let warnings = Vec::from_iter(self.issuer().and_then(|issuer| issuer.warning()));
         if is_severe && !self.lets_everybody_in() {
-            Health { reasons: problems, warnings: Vec::new() }
+            Health { reasons: Vec::from_iter(problem), warnings }
         } else {
-            Health { reasons: Vec::new(), warnings: problems }
+            Health { reasons: Vec::new(), warnings: problem.into_iter().chain(warnings).collect() }
         }
     }
 
@@ -190,6 +188,11 @@ impl Guard {
             known = self.known.borrow().clone();
         }
         let Some(known) = known else { return Ok(None) };
+        if let Ok(Some(credential)) = &presented
+            && let Some(external) = self.authenticate_external(&known, credential, from, by).await
+        {
+            return if self.lets_everybody_in() { Ok(external.ok()) } else { external.map(Some) };
+        }
         let check = |credential: &Credential<'_>| {
             let check = || known.users.authenticate(credential);
             match credential {
@@ -197,7 +200,7 @@ impl Guard {
                     let guess = self.password_attempts.guess((from, password, known.changed));
                     self.password_attempts.limit(from, credential.user(), Some(guess), check)
                 }
-                Credential::Signature(_) | Credential::Token(_) => Some(check()),
+                _ => Some(check()),
             }
         };
         let failed = |credential: Option<&Credential<'_>>, reason: &str| {
@@ -207,7 +210,9 @@ impl Guard {
             Ok(Some(credential)) => match check(credential) {
                 Some(Ok(user)) => {
                     self.note_sign_in(&user, from, credential.method());
-                    return Ok(Some(Asker { user, users_at: known.changed }));
+                    let expires_s =
+                        if let Credential::Token(token) = credential { Some(token.expires_s) } else { None };
+                    return Ok(Some(Asker { expires_s, ..Asker::new(user, known.changed) }));
                 }
                 Some(Err(denied)) => unauthorized(failed(Some(credential), &denied.to_string())),
                 None => {
@@ -268,16 +273,17 @@ impl Guard {
             return self.deny(context, ("request", ""), why);
         }
         let mut needs = needs.peekable();
-        if needs.peek().is_none() && !known.users.is_enabled(user) {
-            return self.deny(
-                context,
-                ("request", ""),
-                format!("user {} is disabled or deleted", excerpt(user)),
-            );
+        if needs.peek().is_none() && !known.users.is_enabled(asker.principal()) {
+            let state = if asker.principal().is_external() {
+                "blocked or has no role"
+            } else {
+                "disabled or deleted"
+            };
+            return self.deny(context, ("request", ""), format!("user {} is {state}", excerpt(user)));
         }
         for (intent, required) in needs {
             let need = known.with_cluster_name(required);
-            let hint = match known.users.judge(user, &need, from) {
+            let hint = match known.users.judge(asker.principal(), &need, from) {
                 _ if intent == Intent::Produce(AUDIT_TOPIC) => ", which is read-only",
                 judged if judged.allows() => continue,
                 Judgement::Rule(_, rule) if rule.limits_topics() => {
@@ -318,7 +324,7 @@ impl Guard {
         let Some(asker) = context.asker.as_ref().filter(|_| !context.internal) else { return false };
         let from = context.peer.map(|peer| peer.ip());
         let known = self.known.borrow();
-        known.as_ref().is_some_and(|known| known.users.judge(&asker.user, need, from).is_deny_rule())
+        known.as_ref().is_some_and(|known| known.users.judge(asker.principal(), need, from).is_deny_rule())
     }
 
     /// Whether `enforcing` would allow the request, whatever the mode is. A node must not use its own identity
@@ -333,12 +339,17 @@ impl Guard {
         let from = context.peer.map(|peer| peer.ip());
         let mut needs = intents.into_iter().flat_map(Intent::needs);
         !known.is_outdated(asker)
-            && needs.all(|need| known.users.judge(&asker.user, &known.with_cluster_name(need), from).allows())
+            && needs.all(|need| {
+                known.users.judge(asker.principal(), &known.with_cluster_name(need), from).allows()
+            })
     }
 
     /// Whether a producer may be sent a half message of the topic in a transaction check.
     pub fn may_check_with(&self, producer: &CallContext, topic: &str) -> bool {
         let intents = [Intent::Produce(topic)];
+        if self.has_revoked(producer) {
+            return false;
+        }
         if self.is_enforced_by_leader.load(Ordering::Relaxed) {
             return self.vouches_for(producer, intents);
         }
@@ -441,7 +452,8 @@ fn not_heard() -> Refused {
 fn no_permission(user: &str, need: &Need<'_>) -> String {
     let actions = need.actions.names().join(" or ");
     let name = excerpt(need.name.unwrap_or("*"));
-    format!("user {} has no permission: {actions} on {}:{name}", excerpt(user), need.kind.as_str())
+    let area = need.area.map(|area| format!(" or on Admin:{}", area.as_str())).unwrap_or_default();
+    format!("user {} has no permission: {actions} on {}:{name}{area}", excerpt(user), need.kind.as_str())
 }
 
 #[cfg(test)]
@@ -614,7 +626,7 @@ mod tests {
         guard.learn("test", 5, std::slice::from_ref(&alice));
         assert!(guard.authorize(&old, orders).is_err() && !guard.vouches_for(&old, orders), "permission");
         guard.revoked(&old).await;
-        let forwarded = CallContext { asker: Some(Asker { user: "alice".into(), users_at: 3 }), ..old };
+        let forwarded = CallContext { asker: Some(Asker::new("alice".into(), 3)), ..old };
         assert!(!guard.has_revoked(&forwarded), "another node may have had the new password earlier");
 
         let new = asked_by(&guard, "another secret").await.expect("the right secret");

@@ -4,7 +4,7 @@
 //! resources, so an operation requires the same permissions in every protocol. The mapping is RocketMQ's, except
 //! that `Create` does not change what exists.
 
-use ledgermq_access::{Actions, Need, ResourceKind};
+use ledgermq_access::{Actions, Area, Need, ResourceKind};
 use ledgermq_common::names::RETRY_TOPIC_PREFIX;
 
 const PUB_OR_SUB: Actions = Actions::PUB.or(Actions::SUB);
@@ -92,7 +92,16 @@ pub enum Intent<'r> {
     /// Read one's own name and permissions, which every enabled user may do.
     InspectSelf,
     InspectCluster,
-    /// This includes changing users, so it is as powerful as being a super user.
+    /// Change replicas, broker groups, quotas, transactions and MQTT sessions.
+    OperateCluster,
+    /// Read users and roles.
+    InspectAccess,
+    /// Change users and roles, which lets the caller grant itself anything.
+    AdministerAccess,
+    InspectAudit,
+    /// A backup contains all messages and the encrypted secrets of all users.
+    TakeBackup,
+    /// What only nodes do, and requests that are not known.
     AdministerCluster,
 }
 
@@ -107,6 +116,11 @@ impl<'r> Intent<'r> {
     pub fn resource(self) -> String {
         let (_, need) = self.table();
         format!("{}:{}", need.kind.as_str(), need.name.unwrap_or("*"))
+    }
+
+    /// The narrowest resource of a rule that permits it.
+    pub fn permitted_by(self) -> String {
+        self.table().1.area.map_or_else(|| self.resource(), |area| format!("Admin:{}", area.as_str()))
     }
 
     fn table(self) -> (Option<Need<'r>>, Need<'r>) {
@@ -164,7 +178,12 @@ impl<'r> Intent<'r> {
             Self::ListGroup(name) => group(name, Actions::LIST),
 
             // The guard fills in the name of the cluster.
-            Self::InspectSelf | Self::InspectCluster => Need::every(ResourceKind::Cluster, Actions::GET),
+            Self::InspectSelf | Self::InspectCluster => Need::area(Area::Cluster, Actions::GET),
+            Self::OperateCluster => Need::area(Area::Cluster, Actions::UPDATE),
+            Self::InspectAccess => Need::area(Area::Access, Actions::GET),
+            Self::AdministerAccess => Need::area(Area::Access, Actions::UPDATE),
+            Self::InspectAudit => Need::area(Area::Audit, Actions::GET),
+            Self::TakeBackup => Need::area(Area::Backup, Actions::UPDATE),
             Self::AdministerCluster => Need::every(ResourceKind::Cluster, Actions::UPDATE),
         };
         (None, need)

@@ -1,6 +1,6 @@
 //! Authentication and authorization.
 //!
-//! The users are stored once, in the state of the broker group with the lowest id, their *home*. Every
+//! The users and roles are stored once, in the state of the broker group with the lowest id, their *home*. Every
 //! node that checks access keeps a copy and decides by it alone, so no request waits for another node.
 //!
 //! ```text
@@ -21,12 +21,13 @@
 //!
 //! | Event | Result |
 //! |---|---|
-//! | a user changes | each node applies the change as soon as its long poll returns |
+//! | a user or role changes | the long poll of each node returns that one, and the node applies it |
 //! | a forwarded request was admitted by a newer copy than the leader's | the leader waits for that copy |
 //! | the home has no leader | the last copy stays in force |
 //! | a node has just started and has no copy | requests are held, as in an election |
 //! | a user loses the permission for a long poll in flight | the poll ends with UNAUTHORIZED |
 //! | a user is disabled or deleted, or gets another password | its connections and streams end |
+//! | a token expires, or an external principal loses its last role | the same |
 
 pub(crate) mod activity;
 pub(crate) mod deny_rules;

@@ -62,7 +62,7 @@ fn of_request(request: &GroupRequest) -> Option<Intent<'_>> {
         GroupRequest::Recall(recall) => Intent::Produce(recall.topic.as_str()),
         GroupRequest::EndTransaction(end) => match (&end.topic, end.source) {
             (Some(topic), _) => Intent::Produce(topic.as_str()),
-            (None, DecisionSource::Administrator) => Intent::AdministerCluster,
+            (None, DecisionSource::Administrator) => Intent::OperateCluster,
             // The front has looked up the topic and authorized it.
             (None, DecisionSource::Producer | DecisionSource::Check) => return None,
         },
@@ -129,7 +129,7 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::JoinTopic(of) => Intent::ConfigureTopic(&of.topic),
         Operation::GrowTopic(of) | Operation::ResizeTopic(of) => Intent::ConfigureTopic(&of.topic),
         Operation::ChangeTopicConfig(of) => Intent::ConfigureTopic(&of.topic),
-        Operation::SetRevokedPerm(_) | Operation::SetKvConfig(_) => Intent::AdministerCluster,
+        Operation::SetRevokedPerm(_) | Operation::SetKvConfig(_) => Intent::OperateCluster,
         Operation::CountHiddenMessages(_) | Operation::ReadKvConfig(_) => return None,
         // The front authorizes the topic of the message that is found.
         Operation::QueryMessages(of) if of.topic.is_empty() || matches!(of.by, Some(By::Record(_))) => {
@@ -151,9 +151,9 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
                 return None;
             }
         },
-        Operation::ResolveTransaction(_) => Intent::AdministerCluster,
+        Operation::ResolveTransaction(_) => Intent::OperateCluster,
         // A node authorizes the steps of an operation, and records it in its own name.
-        Operation::Directory(_) => Intent::AdministerCluster,
+        Operation::Directory(_) => Intent::OperateCluster,
         Operation::Catalog(of) => of_catalog(of.kind.as_ref()?)?,
         Operation::PartitionGroup(of) => of_partition_group(&of.group, of.kind.as_ref()?)?,
         Operation::ListTransactionConflicts(_)
@@ -169,14 +169,16 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::GrowthStep(_)
         | Operation::AskDrained(_)
         | Operation::ListUndrained(_)
-        | Operation::Removal(_) => Intent::AdministerCluster,
+        | Operation::Removal(_) => Intent::OperateCluster,
         Operation::ListQuotas(_) | Operation::WatchQuotas(_) => Intent::InspectCluster,
-        Operation::ChangeQuota(_) | Operation::SyncQuotas(_) => Intent::AdministerCluster,
-        Operation::ReadUsers(_) | Operation::ListAudit(_) | Operation::ListAuditEvents(_) => {
-            Intent::InspectCluster
+        Operation::ChangeQuota(_) => Intent::OperateCluster,
+        Operation::ReadUsers(_) | Operation::ReadAccess(_) => Intent::InspectAccess,
+        Operation::ListAudit(_) | Operation::ListAuditEvents(_) => Intent::InspectAudit,
+        Operation::ChangeUser(_) | Operation::ChangeRole(_) => Intent::AdministerAccess,
+        Operation::Cut(_) => Intent::TakeBackup,
+        Operation::AppendAuditEvents(_) | Operation::NoteDeed(_) | Operation::SyncQuotas(_) => {
+            Intent::AdministerCluster
         }
-        Operation::AppendAuditEvents(_) => Intent::AdministerCluster,
-        Operation::ChangeUser(_) | Operation::NoteDeed(_) | Operation::Cut(_) => Intent::AdministerCluster,
     })
 }
 
@@ -277,7 +279,7 @@ fn of_device(request: &DeviceRequest) -> Option<Intent<'static>> {
         | Device::Unbind(_)
         | Device::DescribeQueues(_)
         | Device::DeleteSession(_)
-        | Device::DeleteRetained(_) => Intent::AdministerCluster,
+        | Device::DeleteRetained(_) => Intent::OperateCluster,
         // Nodes send these in their own name.
         Device::Report(_)
         | Device::Disconnect(_)

@@ -2,8 +2,11 @@
 
 use ledgermq_access::Keys;
 use ledgermq_common::config::text::decode;
+use ledgermq_oidc::{Issuer, OidcSection};
 use ledgermq_peers::files::{self, FileError};
 use serde::{Deserialize, Serialize};
+
+use super::Guard;
 
 /// Whether users are asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -15,6 +18,26 @@ pub enum AccessMode {
     /// What `Enforcing` would refuse is let through, counted and logged.
     Permissive,
     Enforcing,
+}
+
+/// The key of a setting, its value, and what is wrong with the file that it names.
+pub type UnusableFile = (&'static str, String, String);
+
+/// Opens the files of `[access]` and `[oidc]`.
+pub fn load_guard(mode: AccessMode, key_file: &str, oidc: &OidcSection) -> Result<Guard, UnusableFile> {
+    let keys = read_keys(key_file).map_err(|reason| ("access.key_file", key_file.to_owned(), reason))?;
+    Ok(Guard::new(mode, keys).with_issuer(Issuer::load(oidc)?))
+}
+
+/// For `config check`. It asks the issuer, and finds only warnings: a node must start while the issuer is down.
+pub fn check_oidc(guard: &Guard, oidc: &OidcSection, enforces_tls: bool) -> Vec<String> {
+    let Some(issuer) = guard.issuer() else {
+        let unused = "oidc.issuer has no effect, because access.mode is disabled";
+        return Vec::from_iter((!oidc.issuer.is_empty()).then(|| unused.to_owned()));
+    };
+    let plaintext =
+        "oidc.issuer is set and tls.mode is not enforcing, so clients can send their tokens in plaintext";
+    issuer.check().into_iter().chain((!enforces_tls).then(|| plaintext.to_owned())).collect()
 }
 
 /// The keys in a file; none where no file is named. An error says what to do.

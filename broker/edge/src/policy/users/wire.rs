@@ -1,7 +1,11 @@
-//! Users as nodes and administrators tell each other of them: in RocketMQ's words.
+//! Users and roles as nodes and administrators tell each other of them: in RocketMQ's words.
 
+use ledgermq_access::principal::check_member;
+use ledgermq_access::role::{check_role_name, is_built_in};
 use ledgermq_access::rule::parse_decision;
-use ledgermq_access::{Actions, Illegal, PolicyKind, Resource, Rule, Source, User, UserKind, UserStatus};
+use ledgermq_access::{
+    Actions, Illegal, PolicyKind, Resource, Role, RoleChange, Rule, Source, User, UserKind, UserStatus,
+};
 use ledgermq_proto::admin as wire;
 
 /// Without its secret.
@@ -29,45 +33,130 @@ fn write_rule(policy: PolicyKind, rule: &Rule) -> wire::AclEntry {
     }
 }
 
-/// For other nodes. A rule that is not [legacy](Rule::is_legacy) has its decision in capitals: the released messages
-/// cannot get another field, and older releases read it in any case.
-pub fn write_stored(user: &User) -> wire::StoredUser {
-    let mut told = write(user);
-    for (entry, rule) in told.acl.iter_mut().zip(user.custom.iter().chain(&user.default)) {
-        if !rule.is_legacy {
-            entry.decision.make_ascii_uppercase();
-        }
+pub const USER_KEY: &str = "user:";
+pub const ROLE_KEY: &str = "role:";
+
+/// Whether [`wire::ReadAccess::only`] includes the key.
+pub fn selects(only: &str, key: &str) -> bool {
+    if ["", USER_KEY, ROLE_KEY].contains(&only) { key.starts_with(only) } else { key == only }
+}
+
+/// For other nodes.
+pub fn entry_of_user(user: &User) -> wire::AccessEntry {
+    let rules = (0..).zip(user.custom.iter().chain(&user.default));
+    wire::AccessEntry {
+        key: format!("{USER_KEY}{}", user.name),
+        user: Some(wire::StoredUser { user: Some(write(user)), sealed_password: user.secret.clone().into() }),
+        legacy_rules: rules.filter(|(_, rule)| rule.is_legacy).map(|(position, _)| position).collect(),
+        role: None,
     }
-    wire::StoredUser { user: Some(told), sealed_password: user.secret.clone().into() }
 }
 
-/// For administrators. Unlike [`read_stored`], it passes on the rules of a newer release.
-pub fn without_marks(stored: wire::StoredUser) -> Option<wire::User> {
-    let mut user = stored.user?;
-    let rests = user.acl.iter_mut().filter_map(|entry| entry.decision.get_mut(1..));
-    rests.for_each(str::make_ascii_lowercase);
-    Some(user)
+pub fn entry_of_role(role: &Role) -> wire::AccessEntry {
+    wire::AccessEntry {
+        key: format!("{ROLE_KEY}{}", role.name),
+        role: Some(write_role(role)),
+        ..Default::default()
+    }
 }
 
-pub fn read_stored(stored: &wire::StoredUser) -> Result<User, Illegal> {
-    let told = stored.user.clone().unwrap_or_default();
+/// Such a leader has only legacy rules, and always sends all users.
+pub fn page_of_older_leader(request: &wire::ReadAccess, page: wire::UsersPage) -> wire::AccessPage {
+    let entries = page.users.into_iter().filter_map(|stored| {
+        let user = stored.user.as_ref()?;
+        let (key, legacy_rules) =
+            (format!("{USER_KEY}{}", user.username), (0..user.acl.len() as u32).collect());
+        selects(&request.only, &key).then_some(wire::AccessEntry {
+            key,
+            user: Some(stored),
+            legacy_rules,
+            role: None,
+        })
+    });
+    wire::AccessPage {
+        changed: page.changed,
+        is_delta: request.after.is_empty() && request.known == Some(page.changed),
+        lacks_roles: true,
+        entries: entries.collect(),
+        next: if page.next.is_empty() { page.next } else { format!("{USER_KEY}{}", page.next) },
+    }
+}
+
+pub fn read_user(entry: &wire::AccessEntry) -> Result<Option<User>, Illegal> {
+    let Some(wire::StoredUser { user: Some(told), sealed_password }) = &entry.user else { return Ok(None) };
     let mut user = User {
         kind: UserKind::parse(&told.user_type)?,
         status: UserStatus::parse(&told.user_status)?,
-        name: told.username,
-        secret: stored.sealed_password.to_vec(),
+        name: told.username.clone(),
+        secret: sealed_password.to_vec(),
         custom: Vec::new(),
         default: Vec::new(),
     };
-    for entry in &told.acl {
-        let (policy, mut rule) = read_rule(entry)?;
-        rule.is_legacy = entry.decision == rule.decision();
+    for (position, written) in (0..).zip(&told.acl) {
+        let (policy, mut rule) = read_rule(written)?;
+        rule.is_legacy = entry.legacy_rules.binary_search(&position).is_ok();
         match policy {
             PolicyKind::Custom => user.custom.push(rule),
             PolicyKind::Default => user.default.push(rule),
         }
     }
-    Ok(user)
+    Ok(Some(user))
+}
+
+pub fn write_role(role: &Role) -> wire::Role {
+    wire::Role {
+        name: role.name.clone(),
+        built_in: is_built_in(&role.name),
+        acl: role.effective_rules().iter().map(|rule| write_rule(PolicyKind::Custom, rule)).collect(),
+        members: role.members.iter().cloned().collect(),
+    }
+}
+
+pub fn read_role(role: &wire::Role) -> Result<Role, Illegal> {
+    let rules = role.acl.iter().map(|entry| Ok(read_rule(entry)?.1)).collect::<Result<_, _>>()?;
+    Ok(Role { name: role.name.clone(), rules, members: role.members.iter().cloned().collect() })
+}
+
+pub fn read_role_change(request: &wire::ChangeRoleRequest) -> Result<RoleChange, Illegal> {
+    use wire::change_role_request::Change;
+    check_role_name(&request.role)?;
+    let illegal = |field, value: &str, reason| Illegal { field, value: value.to_owned(), reason };
+    let check_policy = |policy: &str| match read_policy(policy)? {
+        PolicyKind::Custom => Ok(()),
+        PolicyKind::Default => Err(illegal("policy type", policy, "a role has only the policy Custom")),
+    };
+    let members = |of: &wire::RoleMembers| match of.members.is_empty() {
+        true => Err(illegal("members", "", "at least one is needed")),
+        false => of.members.iter().map(|member| check_member(member).map(|()| member.clone())).collect(),
+    };
+    Ok(match &request.change {
+        Some(Change::Create(_)) => RoleChange::Create,
+        Some(Change::Delete(_)) => RoleChange::Delete,
+        Some(Change::SetAcl(set)) if set.entries.is_empty() => {
+            return Err(illegal("entries", "", "at least one rule is needed"));
+        }
+        Some(Change::SetAcl(set)) => {
+            let rule = |entry: &wire::AclEntry| {
+                check_policy(&entry.policy_type).and_then(|()| Ok(read_rule(entry)?.1))
+            };
+            RoleChange::SetRules(set.entries.iter().map(rule).collect::<Result<_, _>>()?)
+        }
+        Some(Change::DeleteAcl(delete)) => {
+            check_policy(&delete.policy_type)?;
+            RoleChange::DeleteRules(
+                delete.resources.iter().map(|of| Resource::parse(of)).collect::<Result<_, _>>()?,
+            )
+        }
+        Some(Change::Grant(of)) => RoleChange::Grant(members(of)?),
+        Some(Change::Revoke(of)) => RoleChange::Revoke(members(of)?),
+        None => {
+            return Err(illegal(
+                "change",
+                "",
+                "it must be create, delete, set_acl, delete_acl, grant or revoke",
+            ));
+        }
+    })
 }
 
 pub fn read_rule(entry: &wire::AclEntry) -> Result<(PolicyKind, Rule), Illegal> {
@@ -113,8 +202,10 @@ mod tests {
         assert_eq!(write(&user).acl, std::slice::from_ref(&entry));
         let user = User { custom: vec![Rule { is_legacy: true, ..rule }], ..user };
         let of_older_leader = wire::StoredUser { user: Some(write(&user)), ..Default::default() };
-        assert!(read_stored(&of_older_leader).expect("legal").default[0].is_legacy);
-        assert_eq!(read_stored(&write_stored(&user)), Ok(user));
+        let page = wire::UsersPage { users: vec![of_older_leader], ..Default::default() };
+        let page = page_of_older_leader(&wire::ReadAccess::default(), page);
+        assert!(read_user(&page.entries[0]).expect("legal").expect("a user").default[0].is_legacy);
+        assert_eq!(read_user(&entry_of_user(&user)), Ok(Some(user)));
         for spoilt in [
             wire::AclEntry { decision: String::new(), ..entry.clone() },
             wire::AclEntry { actions: Vec::new(), ..entry.clone() },

@@ -57,6 +57,7 @@ pub(crate) fn write_request(
             internal: context.internal,
             user: context.asker.as_ref().map(|asker| asker.user.to_string()).unwrap_or_default(),
             users_at: context.asker.as_ref().map_or(0, |asker| asker.users_at),
+            groups: context.asker.as_ref().map(|asker| asker.principal().groups.to_vec()).unwrap_or_default(),
             fence: context.fence().cloned(),
             epochs: context.epochs().cloned().unwrap_or_default(),
         }),
@@ -192,6 +193,7 @@ pub(crate) fn read_request(
     let now = Instant::now();
     let group = GroupName::parse(&request.group).map_err(bad_name)?;
     let context = request.context.unwrap_or_default();
+    let groups = (!context.groups.is_empty()).then(|| context.groups.into());
     let context = CallContext {
         client_id: context.client_id,
         language: ClientLanguage::parse(&context.language),
@@ -205,7 +207,7 @@ pub(crate) fn read_request(
         condition: stamp::read_condition(context.fence, context.epochs),
         internal: context.internal,
         asker: (!context.user.is_empty())
-            .then(|| Asker { user: context.user.as_str().into(), users_at: context.users_at }),
+            .then(|| Asker { groups, ..Asker::new(context.user.as_str().into(), context.users_at) }),
     };
     let content = request.request.ok_or_else(unknown_request)?;
     let content = match content {

@@ -97,6 +97,16 @@ routes! {
     DELETE "/v1/users/{user=username}/acl" change_user as delete_acl in delete_acl:
         "Deletes ACL rules. Without `resources`, all rules of the policy are deleted.";
     GET "/v1/users/{user=username}/acl/test" test_acl;
+    GET "/v1/acl/test" test_principal;
+    GET "/v1/roles" list_roles;
+    GET "/v1/roles/{role}" list_roles as show_role: "Shows a role with its rules and members.";
+    PUT "/v1/roles/{role}" change_role as create_role in create: "Creates a role. It succeeds if the role exists.";
+    DELETE "/v1/roles/{role}" change_role as delete_role in delete: "Deletes a role.";
+    PATCH "/v1/roles/{role}/acl" change_role as set_role_acl in set_acl: "Adds ACL rules to a role, as to a user.";
+    DELETE "/v1/roles/{role}/acl" change_role as delete_role_acl in delete_acl:
+        "Deletes ACL rules of a role. Without `resources`, all are deleted.";
+    POST "/v1/roles/{role}/grant" change_role as grant_role in grant: "Adds members to a role.";
+    POST "/v1/roles/{role}/revoke" change_role as revoke_role in revoke: "Removes members from a role.";
     GET "/v1/audit" list_audit;
     GET "/v1/audit/events" list_audit_events;
     GET "/v1/permissions" show_permissions;

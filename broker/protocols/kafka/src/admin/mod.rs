@@ -118,7 +118,7 @@ pub(crate) mod operations {
         bits(
             call,
             [
-                (ALTER, Intent::AdministerCluster),
+                (ALTER, Intent::OperateCluster),
                 (DESCRIBE, Intent::InspectCluster),
                 (DESCRIBE_CONFIGS, Intent::InspectCluster),
             ],

@@ -33,7 +33,8 @@ use self::input::{Frame, Input};
 pub(crate) use self::output::Output;
 use self::session::Session;
 use crate::limits::{
-    ANONYMOUS_REQUEST_BYTES_MAX, AUTHENTICATION_TIME, IDLE_TIME, REQUEST_BYTES_MAX, UNSENT_BYTES_MAX,
+    ANONYMOUS_REQUEST_BYTES_MAX, AUTHENTICATION_TIME, IDLE_TIME, REQUEST_BYTES_MAX, TOKEN_REQUEST_BYTES_MAX,
+    UNSENT_BYTES_MAX,
 };
 use crate::produce::{self, Pipeline};
 use crate::sasl::Sasl;
@@ -43,6 +44,9 @@ use crate::{Call, Front, dispatch};
 const LINGER: Duration = Duration::from_secs(1);
 /// A shorter response does not count against the response budget.
 const CHARGED_RESPONSE_BYTES_MIN: usize = 64 * 1024;
+
+const BARE_HEADER: RequestHeader =
+    RequestHeader { api_key: 0, api_version: 0, correlation_id: 0, client_id: None };
 
 /// Why a connection ends.
 #[derive(Debug)]
@@ -143,7 +147,7 @@ impl Connection {
                 .respond(encode_response::<ApiVersionsRequest>(&response, 0, header.correlation_id))
                 .await;
         }
-        let call = self.session.call(&header);
+        let mut call = self.session.call(&header);
         match api {
             ApiKey::ApiVersions => {
                 self.session.set_software(&decode(&call, body)?);
@@ -164,7 +168,10 @@ impl Connection {
                     .map_or(Ok(()), |why| Err(Closed::because("authentication_failed", why)))
             }
             _ => {
-                self.sasl.admit(&call, api).await?;
+                if self.sasl.admit(&call, api).await? {
+                    call.context.asker = self.sasl.principal();
+                    self.session.set_principal(self.sasl.principal());
+                }
                 self.session.register(&call);
                 if api == ApiKey::Produce {
                     self.produce(&call, decode(&call, body)?, frame_bytes, memory).await
@@ -180,11 +187,18 @@ impl Connection {
         if self.leaving.is_cancelled() {
             return Err(Closed::Leaving);
         }
-        let (bytes_max, idle_until) = if self.sasl.is_done() || self.front.edge().guard().lets_everybody_in()
+        let guard = self.front.edge().guard();
+        let (bytes_max, idle_until) = if self.sasl.has_authenticated()
+            || self.session.has_admitted_certificate()
+            || guard.lets_everybody_in()
         {
             (REQUEST_BYTES_MAX, Instant::now() + IDLE_TIME)
         } else if Instant::now() < self.authenticate_by {
-            (ANONYMOUS_REQUEST_BYTES_MAX, self.authenticate_by)
+            let may_send_token = guard.issuer().is_some();
+            (
+                if may_send_token { TOKEN_REQUEST_BYTES_MAX } else { ANONYMOUS_REQUEST_BYTES_MAX },
+                self.authenticate_by,
+            )
         } else {
             return Err(Closed::because(
                 "authentication_required",
@@ -249,8 +263,7 @@ impl Connection {
 
     /// After version 0 of SaslHandshake, the tokens of both sides are frames without a header.
     async fn bare_token(&mut self, token: &[u8]) -> Result<(), Closed> {
-        let header = RequestHeader { api_key: 0, api_version: 0, correlation_id: 0, client_id: None };
-        let call = self.session.call(&header);
+        let call = self.session.call(&BARE_HEADER);
         let reply = self.sasl.step(&call, token).await?;
         self.session.set_principal(self.sasl.principal());
         self.respond(vec![Bytes::copy_from_slice(&(reply.len() as u32).to_be_bytes()), reply]).await

@@ -38,7 +38,7 @@ impl Session {
             protocol: "kafka",
             deadline_given: false,
             peer: Some(info.peer_addr),
-            connection: Some(Connection(info.ended.clone())),
+            connection: Some(Connection { ended: info.ended.clone(), certificate: info.certificate.clone() }),
             internal: false,
             ..CallContext::internal(REQUEST_TIME)
         };
@@ -48,6 +48,12 @@ impl Session {
 
     pub fn set_principal(&mut self, principal: Option<Asker>) {
         self.context.asker = principal;
+    }
+
+    pub fn has_admitted_certificate(&self) -> bool {
+        let certificate =
+            self.context.connection.as_ref().and_then(|connection| connection.certificate.as_ref());
+        certificate.is_some_and(|name| self.front.edge().guard().admits_certificate(name))
     }
 
     pub fn set_software(&mut self, request: &ApiVersionsRequest) {

@@ -257,6 +257,11 @@ impl Connection {
     fn handle(&mut self, packet: Packet) -> Result<(), Problem> {
         self.deliveries.is_unreported |= std::mem::take(&mut self.is_gap_untold);
         self.link.count_unauthenticated();
+        // The node's search for expired tokens comes up to a second later.
+        let has_expired = self.link.context().asker.as_ref().is_some_and(|asker| asker.has_expired());
+        if has_expired && !self.front.devices.router().guard().lets_everybody_in() {
+            return Err(Problem::new(Reason::NOT_AUTHORIZED, "the token has expired"));
+        }
         match packet {
             Packet::Publish(publish) => self.requests.publish(publish)?,
             Packet::PubRel(ack) => self.requests.release(ack.packet_id),

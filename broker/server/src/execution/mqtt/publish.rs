@@ -56,9 +56,10 @@ impl<'a> Placer<'a> {
         context: &CallContext,
         id: String,
         message: &DeviceMessage,
+        allows: fn(&Guard, &CallContext, Intent<'_>, &str) -> bool,
     ) -> Result<Record, NotStored> {
         let name = self.bindings.topic_of(&message.subject);
-        if !self.guard.allows_subject(context, Intent::Produce(name), &message.subject) {
+        if !allows(self.guard, context, Intent::Produce(name), &message.subject) {
             return Err(NotStored::Unauthorized);
         }
         let binding = self.bindings.topics.get(name).ok_or(NotStored::TopicMissing)?;
@@ -90,14 +91,12 @@ impl<'a> Placer<'a> {
             client_id: session.client_id.clone(),
             peer: session.address.parse().ok(),
             internal: false,
-            asker: (!session.user.is_empty()).then(|| Asker {
-                user: session.user.as_str().into(),
-                users_at: self.guard.changed().unwrap_or(0),
-            }),
+            asker: (!session.user.is_empty())
+                .then(|| Asker::new(session.user.as_str().into(), self.guard.changed().unwrap_or(0))),
             ..CallContext::internal(Duration::ZERO)
         };
         let message = &session.will.as_ref()?.message;
-        let record = self.record(&context, message_id(session.epoch, 0, 0), message);
+        let record = self.record(&context, message_id(session.epoch, 0, 0), message, Guard::allows_will);
         if let Err(reason) = &record {
             let (client_id, subject) = (excerpt(&session.client_id), excerpt(&message.subject));
             tracing::warn!(client_id, subject, ?reason, "a will cannot be published and is dropped");
@@ -177,7 +176,7 @@ pub async fn publish(
         if session.state.held_ids.contains(&packet_id) {
             continue;
         }
-        match placer.record(context, message_id(epoch, sequence, position), &message) {
+        match placer.record(context, message_id(epoch, sequence, position), &message, Guard::allows_subject) {
             Ok(record) => {
                 records.push(record);
                 head.items.push(PublishedItem { position, packet_id, retain: message.retain });

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ledgermq_checkers::accounts::{self, Delivery};
 use ledgermq_client::{
-    Client, ClientOptions, ConsumerOptions, Message, MessageStream, Outcome, Producer, ReceivedHalf,
-    ReceivedMessage, SimpleConsumer, Transaction, TransactionalProducer,
+    Client, ConsumerOptions, Message, MessageStream, Outcome, Producer, ReceivedHalf, ReceivedMessage,
+    SimpleConsumer, Transaction, TransactionalProducer,
 };
 use tokio::time::timeout;
 
@@ -26,10 +26,12 @@ impl Sdk {
         if let Some(client) = &self.0 {
             return Ok(client.clone());
         }
-        let credentials = actor.credentials.clone();
-        let options = ClientOptions { credentials, total_deadline: 2 * HOLD, ..ClientOptions::default() };
-        let client = Client::connect(&actor.addresses(Feature::Grpc).join(";"), options).await?;
-        Ok(self.0.insert(client).clone())
+        let mut client = Client::builder(actor.addresses(Feature::Grpc).join(";")).total_deadline(2 * HOLD);
+        if let Some(user) = &actor.credentials {
+            actor.context.uses(Feature::Certificates);
+            client = actor.context.identities.authenticate(client, user);
+        }
+        Ok(self.0.insert(client.connect().await?).clone())
     }
 
     /// The body is empty if the key has no value.

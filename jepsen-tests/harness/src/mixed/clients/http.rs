@@ -41,7 +41,9 @@ impl Connection {
         if let Some(number) = number {
             request = request.header("idempotency-key", message_id(number));
         }
-        if let Some(user) = &actor.credentials {
+        if let Some(token) = actor.token() {
+            request = request.header("authorization", format!("Bearer {token}"));
+        } else if let Some(user) = &actor.credentials {
             let basic = STANDARD.encode(format!("{}:{}", user.access_key, user.secret_key));
             request = request.header("authorization", format!("Basic {basic}"));
         }

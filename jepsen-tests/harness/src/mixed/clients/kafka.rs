@@ -62,9 +62,14 @@ impl Connection {
             none => {
                 let mut stream = TcpStream::connect(actor.address()).await?;
                 if let Some(user) = &actor.credentials {
-                    exchange(&mut stream, wire::SaslHandshakeRequest { mechanism: "PLAIN".into() }, 1)
+                    let (mechanism, auth_bytes) = match actor.token() {
+                        Some(token) => {
+                            ("OAUTHBEARER", format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}").into())
+                        }
+                        None => ("PLAIN", format!("\0{}\0{}", user.access_key, user.secret_key).into()),
+                    };
+                    exchange(&mut stream, wire::SaslHandshakeRequest { mechanism: mechanism.into() }, 1)
                         .await?;
-                    let auth_bytes = format!("\0{}\0{}", user.access_key, user.secret_key).into();
                     let response =
                         exchange(&mut stream, wire::SaslAuthenticateRequest { auth_bytes }, 1).await?;
                     check("SaslAuthenticate", response.error_code)?;

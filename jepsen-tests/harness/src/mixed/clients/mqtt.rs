@@ -16,7 +16,9 @@ use crate::mixed::features::Feature;
 
 /// Also returns whether the broker had the session.
 async fn connect(actor: &mut Actor, is_clean: bool) -> anyhow::Result<(Connection, bool)> {
-    let (user, password) = actor.credentials.clone().map(|it| (it.access_key, it.secret_key.into())).unzip();
+    let credentials = actor.credentials.clone();
+    let (user, password) =
+        credentials.map(|it| (it.access_key, actor.token().unwrap_or(it.secret_key).into())).unzip();
     let target = Target { addresses: vec![actor.address()], user, password };
     target.connect(0, &format!("{}{}", actor.name, if is_clean { "-clean" } else { "" }), is_clean).await
 }

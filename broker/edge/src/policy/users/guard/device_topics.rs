@@ -22,7 +22,9 @@ impl Guard {
         };
         let need = SubjectNeed { subject, topic, client_id: "", actions: Actions::SUB.or(Actions::GET) };
         let (known, from) = (self.known.borrow(), context.peer.map(|peer| peer.ip()));
-        known.as_ref().is_some_and(|known| known.users.judge_subject(&asker.user, &need, from).is_deny_rule())
+        known
+            .as_ref()
+            .is_some_and(|known| known.users.judge_subject(asker.principal(), &need, from).is_deny_rule())
     }
 
     /// Rejects a send if a Deny rule matches the subject of one of its messages.
@@ -36,7 +38,7 @@ impl Guard {
         let Some(known) = known else { return Ok(()) };
         let from = context.peer.map(|peer| peer.ip());
         let denies = |topic: &str, subject: Option<&str>| {
-            known.users.subject_deny(&asker.user, (topic, subject), Actions::PUB, from).is_some()
+            known.users.subject_deny(asker.principal(), (topic, subject), Actions::PUB, from).is_some()
         };
         let check = |topic: &str, properties: &MessageProperties| {
             let Some(subject) = subject_of(topic, properties).filter(|subject| denies(topic, Some(subject)))

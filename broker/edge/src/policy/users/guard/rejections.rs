@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ledgermq_access::principal::{CERTIFICATE, external_name};
 use ledgermq_common::audit::{fields, json};
 use ledgermq_common::audit_log::Event;
 use ledgermq_common::names::excerpt;
@@ -56,6 +57,27 @@ impl Guard {
         self.note_rejection(Class::FailedSignIn, (user, from), ("sign in", &resource), method, reason);
         self.rejections.log(&why, from, self.mode);
         why
+    }
+
+    /// `name` is empty unless a certificate or token has proved it.
+    pub(super) fn note_failed_external(&self, name: &str, from: Option<IpAddr>, method: &str, why: &str) {
+        let resource = if name.is_empty() { String::new() } else { format!("User:{name}") };
+        self.note_rejection(Class::FailedSignIn, (name, from), ("sign in", &resource), Some(method), why);
+        self.rejections.log(why, from, self.mode);
+    }
+
+    /// For a connection that a port has closed, which no `access.mode` prevents. `certificate` may be empty.
+    pub fn note_closed_connection(&self, from: IpAddr, certificate: &str, why: &str) {
+        let name = external_name(CERTIFICATE, certificate).unwrap_or_default();
+        let event = || Event {
+            reason: why.to_owned(),
+            ..Class::FailedSignIn.event("connect", "", fields(json!({})))
+        };
+        if self.is_on() {
+            self.activity.note(Class::FailedSignIn, (&name, Some(from)), why, event);
+        }
+        let why = if name.is_empty() { why.to_owned() } else { format!("{name}: {why}") };
+        self.rejections.log(&why, Some(from), AccessMode::Enforcing);
     }
 
     /// Rejects a request of a principal, unless the mode allows everything. `attempt` is an action and a resource.

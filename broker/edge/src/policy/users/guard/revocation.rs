@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ledgermq_access::Users;
 use ledgermq_common::names::excerpt;
+use tokio::time::{Instant, sleep};
 
 use super::{AccessMode, Guard, Known};
 use crate::request::{Asker, CallContext};
@@ -19,7 +20,7 @@ pub(super) type ValidFrom = HashMap<Arc<str>, u64>;
 impl Known {
     pub(super) fn valid_from_after(&self, changed: u64, users: &Users) -> ValidFrom {
         let limits = users.enabled().filter_map(|user| {
-            let is_same = self.users.is_enabled(user) && self.users.has_same_secret(user, users);
+            let is_same = self.users.is_enabled(&**user) && self.users.has_same_secret(user, users);
             let from = if is_same { *self.valid_from.get(user)? } else { self.changed + 1 };
             // After a restore the log index goes back.
             Some((Arc::clone(user), from.min(changed)))
@@ -28,7 +29,7 @@ impl Known {
     }
 
     fn has_revoked(&self, asker: &Asker) -> bool {
-        !self.users.is_enabled(&asker.user) || self.is_outdated(asker)
+        !self.users.is_enabled(asker.principal()) || self.is_outdated(asker) || asker.has_expired()
     }
 
     pub(super) fn is_outdated(&self, asker: &Asker) -> bool {
@@ -37,7 +38,8 @@ impl Known {
 }
 
 impl Guard {
-    /// Whether a connection must end, because its user was disabled or deleted, or has another password.
+    /// Whether a connection must end, because its principal may do nothing any more, its password has changed or its
+    /// token has expired.
     pub fn has_revoked(&self, context: &CallContext) -> bool {
         let Some(asker) = context.asker.as_ref().filter(|_| !self.lets_everybody_in()) else { return false };
         self.known.borrow().as_ref().is_some_and(|known| known.has_revoked(asker))
@@ -59,10 +61,24 @@ impl Guard {
         self.note_failed_sign_in(None, context.origin().1, &why);
     }
 
+    /// A long poll ends, without an error, when the caller's token expires. The next one needs a new token.
+    pub fn poll_end(&self, context: &CallContext, wanted: Instant) -> Instant {
+        let asker = context.asker.as_ref().filter(|_| !self.lets_everybody_in());
+        let expires = asker.and_then(Asker::lifetime).and_then(|left| Instant::now().checked_add(left));
+        expires.map_or(wanted, |expires| wanted.min(expires))
+    }
+
     /// Returns when [`Self::has_revoked`] holds.
     pub async fn revoked(&self, context: &CallContext) {
         let mut known = self.known.subscribe();
-        while !self.has_revoked(context) && known.changed().await.is_ok() {}
+        let expiring = context.asker.as_ref().filter(|_| !self.lets_everybody_in());
+        while !self.has_revoked(context) {
+            let lifetime = expiring.and_then(Asker::lifetime);
+            tokio::select! {
+                _ = known.changed() => {}
+                () = sleep(lifetime.unwrap_or_default()), if lifetime.is_some() => {}
+            }
+        }
     }
 
     /// Never returns.

@@ -38,7 +38,7 @@ impl Guard {
         match verified {
             Some(Ok((user, last_message))) => {
                 self.note_sign_in(&user, from, "scram");
-                Ok((Asker { user, users_at }, last_message))
+                Ok((Asker::new(user, users_at), last_message))
             }
             Some(Err(denied)) => {
                 Err(unauthorized(self.note_failed_sign_in(Some((&user, "scram")), from, &denied.to_string())))

@@ -2,7 +2,8 @@
 //!
 //! The intent names the topic: [`Intent::Produce`] to publish, and [`Intent::Subscribe`] to subscribe or to receive.
 
-use ledgermq_access::{Need, SubjectNeed};
+use ledgermq_access::principal::OIDC;
+use ledgermq_access::{Judgement, Need, SubjectNeed};
 use ledgermq_common::names::excerpt;
 
 use super::{Guard, NOBODY, unauthorized};
@@ -37,6 +38,19 @@ impl Guard {
         self.lets_everybody_in() || self.rules_allow(context, intent, subject)
     }
 
+    /// For a will, which was authorized when its client connected. A session does not store the groups of a token, so
+    /// only a rule or role that names the principal itself can withdraw the will of an OIDC principal.
+    pub fn allows_will(&self, context: &CallContext, intent: Intent<'_>, subject: &str) -> bool {
+        let ((user, from), known) = (context.origin(), self.known.borrow().clone());
+        let Some(known) = known.filter(|_| user.starts_with(OIDC) && !self.lets_everybody_in()) else {
+            return self.allows_subject(context, intent, subject);
+        };
+        let mut judged = intent
+            .needs()
+            .map(|need| known.users.judge_subject(user, &for_subject(context, need, subject), from));
+        !judged.any(|judged| judged.is_deny_rule() || judged == Judgement::Blocked)
+    }
+
     /// A share is a consumer group of these topics. A member that may not receive one of its messages would take
     /// that message away from the others, so it must be allowed all of them.
     pub fn authorize_share<'r>(
@@ -53,7 +67,7 @@ impl Guard {
             let Some((known, asker)) = known.zip(context.asker.as_ref()) else { continue };
             let mut needs = Intent::Subscribe(topic).needs();
             if needs.any(|need| {
-                known.users.denies_part_of(&asker.user, &for_subject(context, need, filter), from)
+                known.users.denies_part_of(asker.principal(), &for_subject(context, need, filter), from)
             }) {
                 let (user, filter) = (excerpt(&asker.user), excerpt(filter));
                 let why = format!("user {user} is denied a part of \"{filter}\", so it cannot share it");
@@ -66,7 +80,7 @@ impl Guard {
     /// The principal for clients without credentials. The caller has to authorize it, which fails for a user that does
     /// not exist.
     pub(crate) fn assume(&self, user: &str) -> Asker {
-        Asker { user: user.into(), users_at: self.changed().unwrap_or(0) }
+        Asker::new(user.into(), self.changed().unwrap_or(0))
     }
 
     fn rules_allow(&self, context: &CallContext, intent: Intent<'_>, subject: &str) -> bool {
@@ -75,7 +89,7 @@ impl Guard {
         let from = context.peer.map(|peer| peer.ip());
         let mut needs = intent.needs();
         needs.all(|need| {
-            known.users.judge_subject(&asker.user, &for_subject(context, need, subject), from).allows()
+            known.users.judge_subject(asker.principal(), &for_subject(context, need, subject), from).allows()
         })
     }
 }
