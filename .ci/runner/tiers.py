@@ -112,8 +112,9 @@ CPU_BOUND = [
     "raft-store/group::history::simulated",
     "raft-store/log",
 ]
-# Each runs many outside clients at once. Two of them together overload a small machine, so they take turns.
+# Each runs many clients at once. Two of them together overload a small machine, so they take turns.
 ONE_AT_A_TIME = [
+    "cli/access::every_*_is_for_those_who_may",
     "jepsen-tests/leader_faults::kafka_clients",
     "jepsen-tests/official_sdks",
     "jepsen-tests/operation::identity::keycloak_*",
