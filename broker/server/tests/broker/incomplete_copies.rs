@@ -77,10 +77,13 @@ fn purge_and_retain(cluster: &Cluster, runtime: &Runtime) {
         client.send(message("kept", "last", "body")).await;
     });
     for node in &cluster.nodes {
-        eventually("the first segment to be deleted", || {
+        eventually("the first segment to be deleted, and one base snapshot to remain", || {
             let status = node.hosted().group().status();
             let base = log_of(node).join(format!("snapshots/snapshot-{:020}", status.purged?.get()));
-            (status.physical_start.get() >= 32 << 20 && snapshots(node).first() == Some(&base)).then_some(())
+            // The purge may pause at the replica's own snapshot at the start of the segment. The next one is then
+            // a base too, and the replica stays complete without the first.
+            let has_one_base = matches!(&snapshots(node)[..], [first, _] if *first == base);
+            (status.physical_start.get() >= 32 << 20 && has_one_base).then_some(())
         });
     }
 }
@@ -211,6 +214,7 @@ fn a_leader_without_its_base_snapshot_does_not_fill_a_new_replica() {
     std::fs::remove_dir_all(&cluster.nodes[2].config.storage.data_dir).expect("a lost disk");
     cluster.nodes[0].start();
     cluster.nodes[1].start();
+    cluster.nodes[0].hosted().group().check_complete().expect_err("it has no other base");
     // It transfers leadership away once, and then backs off for long enough to be asked for the log.
     let give_to = |from: &Node, to: &Node| {
         let from = from.hosted();
