@@ -176,7 +176,7 @@ pub use command::{
     CountTransactionChecks, DecisionSource, EndTransaction, LeaseInOrder, NewHalf, OrderedMessage,
     OrderedPart, ParkTransactions, RaiseFeatureLevel, TransactionCheck, encode_halves, encoded_halves_bytes,
 };
-pub use command::{DeliverySteps, encode_delivery_steps};
+pub use command::{DeliverySteps, SharedSteps, encode_steps};
 pub use command::{ExpireConsumerGroups, RequiredLevel};
 pub use command::{GroupOptions, SetGroupOptions, SetOffset};
 pub use command::{HalfRecord, RecordTransactionConflict, TransactionRef};

@@ -63,7 +63,7 @@ impl OpenedBatch {
     /// The length of the key, value and headers of the message at `position`.
     pub fn message_bytes(&self, position: u32) -> usize {
         let Some(Record { key, value, headers, .. }) = self.record(position) else { return 0 };
-        let parts = headers.flat_map(|(name, value)| [Some(name.as_bytes()), value]).chain([key, value]);
+        let parts = headers.as_bytes().flat_map(|(name, value)| [Some(name), value]).chain([key, value]);
         parts.flatten().map(<[u8]>::len).sum()
     }
 

@@ -125,7 +125,7 @@ impl<'a> Record<'a> {
     /// Returns the value of the last header with this name, if it is text.
     #[inline]
     fn text_header(&self, name: &str) -> Option<&'a str> {
-        self.headers.filter(|(found, _)| *found == name).last()?.1.and_then(text)
+        self.headers.as_bytes().filter(|(found, _)| *found == name.as_bytes()).last()?.1.and_then(text)
     }
 }
 

@@ -67,6 +67,15 @@ impl<'a> Iterator for Headers<'a> {
 
 impl ExactSizeIterator for Headers<'_> {}
 
+impl<'a> Headers<'a> {
+    /// Like the iterator, without checking again that the names are UTF-8.
+    #[inline]
+    pub fn as_bytes(self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
+        let mut rest = self.encoded;
+        (0..self.count).map_while(move |_| Some((take_nullable(&mut rest)??, take_nullable(&mut rest)?)))
+    }
+}
+
 #[inline]
 pub(crate) fn take_count(input: &mut &[u8]) -> Option<u32> {
     varint::take_i32(input)?.try_into().ok()

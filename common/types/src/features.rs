@@ -161,6 +161,12 @@ pub const QUOTAS: FeatureLevel = FeatureLevel::new(3);
 /// Leases and acknowledgements of several consumers in one entry (`broker/state/src/command/delivery_steps.rs`).
 pub const SHARED_DELIVERY_ENTRIES: FeatureLevel = FeatureLevel::new(3);
 
+/// Ends of transactions share entries too (`broker/state/src/command/delivery_steps.rs`).
+pub const SHARED_TRANSACTION_ENDS: FeatureLevel = FeatureLevel::new(4);
+
+/// A leader knows that the messages of a joined receive go to several calls (`broker/edge/src/consume/joining.rs`).
+pub const JOINED_RECEIVES: FeatureLevel = FeatureLevel::new(4);
+
 /// Followers copy the leader's samples of rates and lag (`broker/server/src/admin/history.rs`).
 pub const SAMPLE_COPIES: FeatureLevel = FeatureLevel::new(3);
 

@@ -107,10 +107,8 @@ impl Model {
             Command::decode(payload).map_err(|error| format!("entry {index} is no command: {error}"))?;
         self.log_time = self.log_time.max(stamp);
         match (command, answer) {
-            (Command::DeliverySteps(shared), Answer::Steps(answers))
-                if shared.steps.len() == answers.len() =>
-            {
-                let mut steps = shared.steps.into_iter().zip(answers);
+            (shared, Answer::Steps(answers)) if shared.steps().len() == answers.len() => {
+                let mut steps = shared.steps().iter().cloned().zip(answers);
                 steps.try_for_each(|(step, answer)| self.apply_command(index, step, answer))
             }
             (command, answer) => self.apply_command(index, command, answer),

@@ -9,6 +9,7 @@ mod coordinator;
 mod dead_letters;
 mod fan_out;
 mod fetch;
+mod joining;
 mod latest;
 mod lite;
 pub mod offsets;

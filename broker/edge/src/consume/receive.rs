@@ -154,7 +154,7 @@ impl Consumer {
     }
 
     /// The group the client names; any that carries the topic if it names none that exists.
-    async fn receive_from(
+    pub(super) async fn receive_from(
         &self,
         context: &CallContext,
         broker: &str,

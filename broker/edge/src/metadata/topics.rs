@@ -81,7 +81,7 @@ pub(crate) fn placed_by<'a>(
 }
 
 /// Whether the parts have one stamp, and are all that it names.
-fn is_consistent(parts: &[HostedTopic]) -> bool {
+pub(crate) fn is_consistent(parts: &[HostedTopic]) -> bool {
     let first = parts.first().and_then(|part| part.description.stamp.as_ref());
     first.is_none_or(|stamp| stamp.groups.len() == parts.len())
         && parts.iter().all(|part| part.description.stamp.as_ref() == first)

@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
 use crate::metadata::send_targets::REPEATS_ONLY;
-use crate::metadata::topics::{HostedTopic, place_lite, placed_by};
+use crate::metadata::topics::{HostedTopic, is_consistent, place_lite, placed_by};
 use crate::policy::admission::Admitted;
 use crate::request::validate::Invalid;
 use crate::request::{CallContext, Code, Refused, Stored, answer_by};
@@ -70,7 +70,7 @@ impl Producer {
         topic: &TopicName,
         messages: &mut Arc<Vec<Message>>,
     ) -> Result<Vec<Stored>, Refused> {
-        let hash = xxh3_64(one_message_group(messages)?.as_bytes());
+        let hash = hash_of(one_message_group(messages)?);
         let mut hosted = self.metadata.locate_every(context, topic).await?;
         loop {
             let mut places = places(&hosted, hash)?.into_iter();
@@ -123,6 +123,21 @@ fn one_message_group(messages: &[Message]) -> Result<&str, Invalid> {
 
 pub(crate) fn group_of(message: &Message) -> &str {
     message.properties.message_group.as_deref().unwrap_or("")
+}
+
+pub(crate) fn hash_of(message_group: &str) -> u64 {
+    xxh3_64(message_group.as_bytes())
+}
+
+/// The generation of a topic whose parts all serve it and remember no earlier one, so that every message group has one
+/// of [`places`].
+pub(crate) fn only_generation(hosted: &[HostedTopic]) -> Option<(u32, Arc<QueueLayout>)> {
+    let (generation, layout) = newest(hosted).ok().filter(|_| is_consistent(hosted))?;
+    let is_settled = |part: &HostedTopic| match &part.description.placement {
+        Some(own) => own.generation == generation && own.former.is_empty(),
+        None => generation == 0,
+    };
+    hosted.iter().all(is_settled).then_some((generation, layout))
 }
 
 /// Whom to ask for a message group, by its hash: former places that may still know a first try, and
@@ -267,6 +282,7 @@ mod tests {
         // 4 was in group 0, and is in group 1 now; 0 stays in its broker group.
         assert_eq!(places(&hosted, 4).expect("places"), [at(0, 0, 0), at(1, 1, 1)]);
         assert_eq!(places(&hosted, 0).expect("places"), [at(0, 0, 1)]);
+        assert!(only_generation(&hosted).is_none());
         // A broker group of which an older generation is known here is asked by that one.
         hosted[0].description.placement = placement(0, &[1, 1], &[]);
         assert_eq!(places(&hosted, 4).expect("places"), [at(0, 0, 0), at(1, 1, 1)]);
@@ -276,5 +292,9 @@ mod tests {
         // Once its window has passed there is nothing to ask.
         hosted[0].description.placement = placement(1, &[3, 3], &[]);
         assert_eq!(places(&hosted, 4).expect("places"), [at(1, 1, 1)]);
+        hosted[1].description.placement = placement(1, &[3, 3], &[]);
+        assert_eq!(only_generation(&hosted), Some((1, layout(&[3, 3]))));
+        hosted[1].description.placement = None;
+        assert!(only_generation(&hosted).is_none());
     }
 }

@@ -98,6 +98,8 @@ pub struct ReceiveOptions {
     pub in_queue_order: bool,
     /// The response has [`Received::remaining`] and [`Delivered::physical`].
     pub with_details: bool,
+    /// Each message goes to another call, so a leader that must keep an order returns none. It needs feature level 4.
+    pub is_joined: bool,
 }
 
 /// Messages of one queue from an offset on, without leases.

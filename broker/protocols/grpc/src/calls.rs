@@ -5,7 +5,7 @@
 //!
 //! | Call | Served by | On |
 //! |---|---|---|
-//! | a small send or acknowledgement, a receive of one message | [`crate::direct`], or [`crate::joining`] with others of its round | the connection's task |
+//! | a small send, acknowledgement or end of a transaction, a receive of one message | [`crate::direct`], or [`crate::joining`] with others of its round | the connection's task |
 //! | a larger one, a pull | [`crate::direct`] | its own task, so that other cores can take the work |
 //! | any other, and one with unusable headers or compression | the generated services, until its `grpc-timeout` | its own task |
 
@@ -137,7 +137,9 @@ impl Calls {
             Err(status) => return reply.fail(status),
         };
         let is_small = match &request {
-            Request::Send(_) | Request::SendMany(_) | Request::Ack(_) => bytes <= SMALL_REQUEST_BYTES_MAX,
+            Request::Send(_) | Request::SendMany(_) | Request::Ack(_) | Request::EndTransaction(_) => {
+                bytes <= SMALL_REQUEST_BYTES_MAX
+            }
             Request::Receive(receive) => receive.batch_size == 1,
             Request::Pull(_) => false,
         };

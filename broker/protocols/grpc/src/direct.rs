@@ -12,7 +12,7 @@ use ledgermq_edge::policy::response_budget::{Charge, ResponseBudget};
 use ledgermq_edge::request::{Arrival, CallContext, Refused};
 use ledgermq_proto::framing;
 use ledgermq_proto::rocketmq::{
-    AckMessageRequest, PullMessageRequest, ReceiveMessageRequest, SendMessageRequest,
+    AckMessageRequest, EndTransactionRequest, PullMessageRequest, ReceiveMessageRequest, SendMessageRequest,
 };
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -52,9 +52,10 @@ impl Call {
         match request {
             Request::Send(request) => Box::pin(self.send(request, reply)),
             Request::SendMany(encoded) => Box::pin(self.send_many(encoded, reply)),
-            Request::Receive(request) => Box::pin(self.receive(request, reply)),
+            Request::Receive(request) => Box::pin(self.receive(Ok(request), reply.begin())),
             Request::Pull(request) => Box::pin(self.pull(request, reply)),
             Request::Ack(request) => Box::pin(self.ack(request, reply)),
+            Request::EndTransaction(request) => Box::pin(self.end_transaction(request, reply)),
         }
     }
 
@@ -112,18 +113,36 @@ impl Call {
         }
     }
 
+    async fn end_transaction(mut self, request: EndTransactionRequest, mut reply: Reply) {
+        let language = self.context.language;
+        let ended = pin!(async move {
+            self.admit(&request).await?;
+            self.front.end_transaction(self.context, request).await
+        });
+        if let Some(response) = reply.unless_reset(ended).await {
+            reply.unary(&response.unwrap_or_else(|refused| refusal(refused, language)));
+        }
+    }
+
     /// A client that goes away drops the poll.
-    async fn receive(mut self, request: Box<ReceiveMessageRequest>, reply: Reply) {
-        let Some(mut body) = reply.begin() else { return };
+    pub async fn receive(
+        mut self,
+        request: Result<Box<ReceiveMessageRequest>, Refused>,
+        body: Option<ReplyBody>,
+    ) {
+        let Some(mut body) = body else { return };
         let received = {
             let poll = pin!(async {
-                let admitted = self.admit(&*request).await;
-                self.front.receive_message(&self.context, admitted.map(|()| *request), self.reader()).await
+                let request = match request {
+                    Ok(request) => self.admit(&*request).await.map(|()| request),
+                    refused => refused,
+                };
+                self.front.receive_message(&self.context, request, self.reader()).await
             });
             body.unless_reset(poll).await
         };
         if let Some((items, trailers, arrival, charge)) = received {
-            deliver(body, items, trailers, arrival, charge).await;
+            deliver(body, items, trailers, arrival, Arc::new(charge)).await;
         }
     }
 
@@ -137,7 +156,7 @@ impl Call {
             body.unless_reset(poll).await
         };
         if let Some((items, charge)) = pulled {
-            deliver(body, items, HeaderMap::new(), Arrival::default(), charge).await;
+            deliver(body, items, HeaderMap::new(), Arrival::default(), Arc::new(charge)).await;
         }
     }
 
@@ -158,15 +177,15 @@ impl Call {
 }
 
 /// The charge lasts until HTTP/2 has written every piece.
-async fn deliver<M: Message>(
+pub(crate) async fn deliver<M: Message>(
     mut body: ReplyBody,
     items: Vec<M>,
     trailers: HeaderMap,
     arrival: Arrival,
-    charge: Charge,
+    charge: Arc<Charge>,
 ) {
     arrival.begin();
-    let (mut items, charge) = (items.into_iter(), Arc::new(charge));
+    let mut items = items.into_iter();
     while items.len() > 0 {
         // Room for small messages, so that it rarely grows.
         let mut piece = Vec::with_capacity(PIECE_BYTES.min(items.len() * 1536));

@@ -1,4 +1,4 @@
-//! Joins the single sends, and the single acknowledgements, that a connection delivers in one round into one request
+//! Joins the single sends, acknowledgements or [`receives`] that a connection delivers in one round into one request
 //! to the leader (ADR 0069). No call waits for others to arrive.
 //!
 //! | Of each call | When it is joined |
@@ -9,21 +9,25 @@
 //! | cancellation | drops the request once all its calls are cancelled |
 //! | rejection of joined sends | may not hold for all of them, so each is tried again alone |
 
+mod receives;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use ledgermq_common::limits::DEADLINE_MARGIN_MS;
-use ledgermq_common::message::{Message, MessageType};
-use ledgermq_common::{GroupId, GroupName, TopicName};
+use ledgermq_common::limits::{DEADLINE_MARGIN_MS, RECEIVE_BATCH_MESSAGES_MAX};
+use ledgermq_common::message::Message;
+use ledgermq_common::{GroupId, GroupName};
 use ledgermq_edge::policy::admission::Admitted;
+use ledgermq_edge::produce::Producer;
+use ledgermq_edge::produce::joining::JoinableTopic;
 use ledgermq_edge::request::validate::receipt_handle;
 use ledgermq_edge::request::wire::protobuf::{ok, read_sent, sent_type};
 use ledgermq_edge::request::{CallContext, Code, Refused, Stored};
 use ledgermq_proto::rocketmq::{
-    AckMessageRequest, AckMessageResponse, SendMessageRequest, SendMessageResponse,
+    AckMessageRequest, AckMessageResponse, ReceiveMessageRequest, SendMessageRequest, SendMessageResponse,
 };
 use tokio::time::Instant;
 
@@ -35,6 +39,7 @@ use crate::service::refusal;
 use crate::{Front, validate};
 
 const JOINED_CALLS_MAX: usize = 256;
+const JOINED_RECEIVES_MAX: usize = RECEIVE_BATCH_MESSAGES_MAX as usize;
 /// Of the encoded requests. It keeps the log entry far below its limit.
 const JOINED_BYTES_MAX: usize = 256 * 1024;
 /// A call is compared with this many of the latest sets, which bounds the cost of a round with many topics.
@@ -47,6 +52,7 @@ const DEADLINE_SPREAD: Duration = Duration::from_millis(DEADLINE_MARGIN_MS / 6);
 pub(crate) struct Joining {
     sends: Vec<Set<SendMessageRequest>>,
     acks: Vec<Set<(GroupId, AckMessageRequest)>>,
+    receives: Vec<Set<Box<ReceiveMessageRequest>>>,
 }
 
 /// Calls of one client that can share a request. It is never empty.
@@ -71,12 +77,15 @@ impl Joining {
         match request {
             Request::Send(request) => {
                 let is_single =
-                    matches!(&request.messages[..], [only] if sent_type(only) == MessageType::Normal);
+                    matches!(&request.messages[..], [only] if Producer::may_join(sent_type(only)));
                 if !is_single || !is_admitted(call.admit(&request).now_or_never()) {
                     return Some(call.run(Request::Send(request), reply));
                 }
                 let member = Member { call, request, reply };
-                add(&mut self.sends, member, bytes, |a, b| a.messages[0].topic == b.messages[0].topic);
+                add(&mut self.sends, JOINED_CALLS_MAX, member, bytes, |a, b| {
+                    let (a, b) = (&a.messages[0], &b.messages[0]);
+                    a.topic == b.topic && sent_type(a) == sent_type(b)
+                });
             }
             Request::Ack(request) => {
                 let handle = match &request.entries[..] {
@@ -88,9 +97,16 @@ impl Joining {
                 };
                 // By broker group too, because one without a leader would delay the responses of the others.
                 let member = Member { call, request: (handle.group, request), reply };
-                add(&mut self.acks, member, bytes, |(of_a, a), (of_b, b)| {
+                add(&mut self.acks, JOINED_CALLS_MAX, member, bytes, |(of_a, a), (of_b, b)| {
                     (of_a, &a.topic, &a.group) == (of_b, &b.topic, &b.group)
                 });
+            }
+            Request::Receive(request) => {
+                if !receives::may_join(&request) || !is_admitted(call.admit(&*request).now_or_never()) {
+                    return Some(call.run(Request::Receive(request), reply));
+                }
+                let member = Member { call, request, reply };
+                add(&mut self.receives, JOINED_RECEIVES_MAX, member, bytes, |a, b| receives::are_alike(a, b));
             }
             other => return Some(call.run(other, reply)),
         }
@@ -110,14 +126,28 @@ impl Joining {
                 run(Box::pin(ack_joined(set)));
             }
         }
+        for mut set in self.receives.drain(..) {
+            if set.members.len() == 1 {
+                let Member { call, request, reply } = set.members.remove(0);
+                run(call.run(Request::Receive(request), reply));
+            } else {
+                run(Box::pin(receives::receive_joined(set)));
+            }
+        }
     }
 }
 
-fn add<R>(sets: &mut Vec<Set<R>>, member: Member<R>, bytes: usize, is_alike: impl Fn(&R, &R) -> bool) {
+fn add<R>(
+    sets: &mut Vec<Set<R>>,
+    calls_max: usize,
+    member: Member<R>,
+    bytes: usize,
+    is_alike: impl Fn(&R, &R) -> bool,
+) {
     let deadline = member.call.context.deadline;
     let fits = |set: &&mut Set<R>| {
         let first = &set.members[0];
-        set.members.len() < JOINED_CALLS_MAX
+        set.members.len() < calls_max
             && set.bytes + bytes <= JOINED_BYTES_MAX
             && set.latest.max(deadline) - set.earliest.min(deadline) <= DEADLINE_SPREAD
             && is_alike(&first.request, &member.request)
@@ -137,12 +167,14 @@ fn is_same_caller(a: &CallContext, b: &CallContext) -> bool {
     (&a.client_id, &a.asker, &a.namespace, a.language) == (&b.client_id, &b.asker, &b.namespace, b.language)
 }
 
-/// Splits the sends by the broker group that each message id selects.
+/// Splits the sends by the broker group that each message id or message group selects.
 fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
     let first = &set.members[0];
-    let topic = (set.members.len() > 1).then(|| validate::topic(first.request.messages[0].topic.as_ref()));
+    let sent = &first.request.messages[0];
+    let topic = (set.members.len() > 1).then(|| validate::topic(sent.topic.as_ref()));
     let joinable = topic.and_then(Result::ok).and_then(|topic| {
-        Some((first.call.front.edge.producer().joinable_topic(&first.call.context, &topic)?, topic))
+        let producer = first.call.front.edge.producer();
+        Some((Arc::new(producer.joinable_topic(&first.call.context, &topic, sent_type(sent))?), topic))
     });
     let Some((joinable, topic)) = joinable else {
         for Member { call, request, reply } in set.members {
@@ -163,8 +195,8 @@ fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
                 continue;
             }
         };
-        let message = read_sent(message, topic.clone(), call.context.peer);
-        let group = joinable.group_of(&message.id);
+        let mut message = read_sent(message, topic.clone(), call.context.peer);
+        let group = joinable.place(&mut message);
         let at = by_group.iter().position(|joined| joined.group == group).unwrap_or_else(|| {
             let (callers, messages, replies) =
                 (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
@@ -176,7 +208,7 @@ fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
         by_group[at].replies.push(reply);
     }
     for joined in by_group {
-        run(Box::pin(joined.store(Arc::clone(&front), topic.clone(), set.latest)));
+        run(Box::pin(joined.store(Arc::clone(&front), Arc::clone(&joinable), set.latest)));
     }
 }
 
@@ -189,13 +221,14 @@ struct JoinedSends {
 }
 
 impl JoinedSends {
-    async fn store(self, front: Arc<Front>, topic: TopicName, deadline: Instant) {
+    async fn store(self, front: Arc<Front>, topic: Arc<JoinableTopic>, deadline: Instant) {
         let Self { group, callers, messages, mut replies } = self;
         let messages = Arc::new(messages);
         let sent = {
             let context = CallContext { deadline, ..callers[0].0.clone() };
             let admitted: Vec<&Admitted> = callers.iter().map(|(_, admitted)| admitted).collect();
-            let sent = pin!(front.edge.producer().send_to(&context, &admitted, &group, &topic, &messages, 0));
+            let sent =
+                pin!(front.edge.producer().send_joined(&context, &admitted, &topic, &group, &messages));
             unless_all_reset(&mut replies, sent).await
         };
         let Some(sent) = sent else { return };

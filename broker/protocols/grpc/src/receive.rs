@@ -43,7 +43,7 @@ impl Front {
     pub(crate) async fn receive_message(
         &self,
         context: &CallContext,
-        request: Result<ReceiveMessageRequest, Refused>,
+        request: Result<Box<ReceiveMessageRequest>, Refused>,
         reader: Reader<'_>,
     ) -> (Vec<ReceiveMessageResponse>, HeaderMap, Arrival, Charge) {
         let began = Instant::now();
@@ -82,11 +82,24 @@ impl Front {
         began: Instant,
         reader: Reader<'_>,
     ) -> Result<(Received, HeaderMap, Charge), Refused> {
+        let (receive, broker) = (self.read_receive(context, request, began)?, broker_of(request));
+        let (received, charge) = self.edge.consumer().receive(context, broker, receive, reader).await?;
+        let trailers = self.receive_trailers(&received, broker);
+        Ok((received, trailers, charge))
+    }
+
+    /// Validates a receive.
+    pub(crate) fn read_receive(
+        &self,
+        context: &CallContext,
+        request: &ReceiveMessageRequest,
+        began: Instant,
+    ) -> Result<ReceiveRequest, Refused> {
         let queue = request.message_queue.as_ref();
         let topic = validate::topic(queue.and_then(|queue| queue.topic.as_ref()))?;
         let consumer_group = validate::consumer_group(request.group.as_ref())?;
         let poll_until = self.poll_until(context, request, began)?;
-        let receive = ReceiveRequest {
+        Ok(ReceiveRequest {
             consumer_group,
             batch_size: validate::batch_size(request.batch_size)?,
             invisible_ms: validate::receive_invisible_ms(
@@ -99,14 +112,15 @@ impl Front {
             topic,
             poll_until,
             options: Default::default(),
-        };
-        let broker = queue.and_then(|queue| queue.broker.as_ref()).map_or("", |broker| &broker.name);
-        let (received, charge) = self.edge.consumer().receive(context, broker, receive, reader).await?;
+        })
+    }
+
+    pub(crate) fn receive_trailers(&self, received: &Received, requested: &str) -> HeaderMap {
         let mut trailers = HeaderMap::new();
-        if let Some(group) = self.other_broker_group(&received, broker) {
+        if let Some(group) = self.other_broker_group(received, requested) {
             trailers.insert(BROKER_GROUP_TRAILER, group);
         }
-        Ok((received, trailers, charge))
+        trailers
     }
 
     /// The name of the broker group that responded, unless it is `requested`.
@@ -143,7 +157,13 @@ impl Front {
     }
 }
 
-fn items(
+/// The broker group that a receive names, or an empty name.
+pub(crate) fn broker_of(request: &ReceiveMessageRequest) -> &str {
+    let broker = request.message_queue.as_ref().and_then(|queue| queue.broker.as_ref());
+    broker.map_or("", |broker| &broker.name)
+}
+
+pub(crate) fn items(
     status: Status,
     messages: Vec<Delivered>,
     delivery_timestamp: UnixMillis,

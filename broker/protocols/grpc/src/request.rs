@@ -16,7 +16,7 @@ use http_body::Frame;
 use ledgermq_common::limits::CLIENT_REQUEST_BYTES_MAX;
 use ledgermq_proto::framing::{self, Deframer};
 use ledgermq_proto::rocketmq::{
-    AckMessageRequest, PullMessageRequest, ReceiveMessageRequest, SendMessageRequest,
+    AckMessageRequest, EndTransactionRequest, PullMessageRequest, ReceiveMessageRequest, SendMessageRequest,
 };
 use tonic::Status;
 
@@ -30,6 +30,7 @@ pub(crate) enum Method {
     Receive,
     Pull,
     Ack,
+    EndTransaction,
 }
 
 pub(crate) enum Request {
@@ -39,6 +40,7 @@ pub(crate) enum Request {
     Receive(Box<ReceiveMessageRequest>),
     Pull(Box<PullMessageRequest>),
     Ack(AckMessageRequest),
+    EndTransaction(EndTransactionRequest),
 }
 
 impl Method {
@@ -48,6 +50,7 @@ impl Method {
             "ReceiveMessage" => Some(Self::Receive),
             "PullMessage" => Some(Self::Pull),
             "AckMessage" => Some(Self::Ack),
+            "EndTransaction" => Some(Self::EndTransaction),
             _ => None,
         }
     }
@@ -61,6 +64,7 @@ impl Method {
             Self::Receive => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Receive),
             Self::Pull => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Pull),
             Self::Ack => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::Ack),
+            Self::EndTransaction => from.message(CLIENT_REQUEST_BYTES_MAX)?.map(Request::EndTransaction),
         })
     }
 }

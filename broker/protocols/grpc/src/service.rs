@@ -182,7 +182,7 @@ impl MessagingService for Services {
         &self,
         request: Request<EndTransactionRequest>,
     ) -> Answer<EndTransactionResponse> {
-        answer(&self.0, request, |context, request| self.0.end_transaction(context, request)).await
+        Ok(Response::new(refusal(bad_headers(request)?, ClientLanguage::Other)))
     }
 
     async fn recall_message(&self, request: Request<RecallMessageRequest>) -> Answer<RecallMessageResponse> {

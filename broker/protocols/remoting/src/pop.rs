@@ -214,7 +214,7 @@ async fn receive(
         filter: filter(connection, asked)?,
         attempt_id: validate::attempt_id(asked.attempt_id.as_deref()).map_err(Refused::from)?,
         poll_until: Instant::now() + wait,
-        options: ReceiveOptions { queue, in_queue_order, with_details: true },
+        options: ReceiveOptions { queue, in_queue_order, with_details: true, is_joined: false },
     };
     let mut reader = connection.reader();
     if wait.is_zero() {

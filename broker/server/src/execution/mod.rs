@@ -275,6 +275,7 @@ async fn execute(
         GroupRequest::Send(send) => produce::send(hosted, context, send).await,
         // Boxed: otherwise every send would allocate and copy the room of the largest request.
         GroupRequest::Ack(ack) => Box::pin(acknowledge::ack(hosted, ack)).await,
+        GroupRequest::EndTransaction(end) => Box::pin(transaction::end(hosted, end)).await,
         _ => Box::pin(carry_out(hosted, guard, context, request)).await,
     };
     match answer {

@@ -382,7 +382,7 @@ async fn store(
             assert_eq!(stored.len(), sent.len(), "apply answers once for each message");
             sent.iter().zip(stored).map(|(sent, at)| in_queue(hosted, sent, at)).collect()
         }
-        Answer::Halves(halves) => transaction::stored(hosted, context, first.id, sent, halves)?,
+        Answer::Halves(halves) => transaction::stored(hosted, context, first.id, sent, halves),
         Answer::Scheduled(scheduled) => match &entry {
             Entry::Delayed(messages) => {
                 if scheduled.iter().any(|at| at.repeated) {
@@ -413,7 +413,10 @@ async fn store(
         hosted.history.count_stored(same[0].target.topic.id, body_bytes.clone());
         hosted.metrics.messages_in(name, body_bytes);
     }
-    Ok(GroupResponse::Stored(stored))
+    match stored.iter().position(|stored| transaction::was_rolled_back(hosted, stored)) {
+        Some(at) => Err(original_has_ended(&sent[at].message.id, "rolled back").into()),
+        None => Ok(GroupResponse::Stored(stored)),
+    }
 }
 
 fn in_queue(hosted: &HostedGroup, sent: &Sent<'_>, at: StoredAt) -> Stored {

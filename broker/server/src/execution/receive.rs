@@ -111,6 +111,10 @@ async fn take(
     lite::check_binding(&topic, &hosted.state.group_attributes(consumer_group.id).bind_topic)?;
     in_order::check_queue_order(&topic, &consumer_group, request)?;
     let is_lite = topic.settings.message_type == state::MessageType::Lite;
+    // Its messages go to several calls, which would process a message group or a lite topic concurrently.
+    if request.options.is_joined && (is_lite || consumer_group.settings.fifo) {
+        return Ok(nothing(hosted));
+    }
     if !is_lite {
         mode::take_leases(hosted, &consumer_group, client, ends).await?;
     }

@@ -1,5 +1,4 @@
-//! Lets the leases and acknowledgements of many consumers, and the publishes of many devices, share log entries
-//! (ADR 0069).
+//! Lets leases, acknowledgements, ends of transactions and the publishes of devices share log entries (ADR 0069).
 //!
 //! The first command starts a task, which lets all other runnable tasks add their commands and then proposes them
 //! together. No command waits for a timer or for an earlier entry.
@@ -20,7 +19,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use ledgermq_common::features;
 use ledgermq_edge::request::NotExecuted;
-use ledgermq_state::{Answer, Command, encode_delivery_steps};
+use ledgermq_state::{Answer, Command, encode_steps};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -40,9 +39,15 @@ pub(super) struct SharedEntries {
     in_progress: AtomicUsize,
 }
 
-/// Proposes an acknowledgement or a change of an invisible time.
+/// Proposes an acknowledgement, a change of an invisible time, or the end of a transaction.
 pub(super) async fn propose(hosted: &Arc<HostedGroup>, command: &Command) -> Result<Answer, Ended> {
-    propose_encoded(hosted, command.encode(hosted.now())).await
+    let encoded = command.encode(hosted.now());
+    if matches!(command, Command::EndTransaction(_))
+        && hosted.state.feature_level() < features::SHARED_TRANSACTION_ENDS
+    {
+        return Box::pin(hosted.propose(encoded)).await;
+    }
+    propose_encoded(hosted, encoded).await
 }
 
 /// Proposes any command that can be a step of a shared entry.
@@ -114,9 +119,9 @@ async fn propose_waiting(hosted: Arc<HostedGroup>) {
 async fn propose_entry(hosted: &Arc<HostedGroup>, commands: Vec<Bytes>, completions: Vec<Completion>) {
     let answers = match commands.as_slice() {
         [alone] => hosted.propose(alone.clone()).await.map(|answer| vec![answer]),
-        steps => match hosted.propose(encode_delivery_steps(hosted.now(), steps)).await {
+        steps => match hosted.propose(encode_steps(hosted.now(), steps)).await {
             Ok(Answer::Steps(answers)) => Ok(answers),
-            Ok(other) => Err(unexpected("DeliverySteps", &other)),
+            Ok(other) => Err(unexpected("a shared entry", &other)),
             Err(ended) => Err(ended),
         },
     };

@@ -12,6 +12,8 @@
 //! A producer's end that contradicts the outcome, or whose transaction is unknown, is also reported as a
 //! [conflict](super::transaction_conflicts).
 
+use std::sync::Arc;
+
 use ledgermq_common::message::Message;
 use ledgermq_common::remoting_fields::{
     CHECK_IMMUNITY_S, CHECK_TIMES, PRODUCER_GROUP, set_system_property, system_property,
@@ -35,7 +37,7 @@ use super::delivery;
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use super::produce::Sent;
 use super::records::read_record;
-use super::transaction_conflicts;
+use super::{shared_entries, transaction_conflicts};
 
 /// Transactions of one page that names no number, and of the largest page.
 const PAGE_DEFAULT: u32 = 100;
@@ -74,27 +76,32 @@ pub(super) fn stored(
     topic: TopicId,
     sent: &[Sent<'_>],
     halves: Vec<HalfAt>,
-) -> Result<Vec<Stored>, Refused> {
+) -> Vec<Stored> {
     let sender = ProducerHash::of(&context.client_id);
     hosted.check_back.sent(halves.iter().map(|at| at.transaction), sender);
     let stored = sent.iter().zip(halves).map(|(sent, at)| {
         let message = MessageIdHash::of(sent.message.id.as_bytes());
-        if at.repeated
-            && let Some(TransactionState::Decided { decision: Decision::Rollback, .. }) =
-                hosted.state.transaction(at.transaction, message)
-        {
-            return Err(super::produce::original_has_ended(&sent.message.id, "rolled back"));
-        }
-        if waits_for_sender(sent.message) {
+        let transaction = hosted.state.transaction_id(topic, at.transaction, message);
+        let stored = Stored { place: StoredAs::Half(transaction), is_repeat: at.repeated, physical: None };
+        if waits_for_sender(sent.message) && !was_rolled_back(hosted, &stored) {
             hosted.check_back.waits_for_sender(at.transaction, message, sender);
         }
-        let transaction = hosted.state.transaction_id(topic, at.transaction, message);
-        Ok(Stored { place: StoredAs::Half(transaction), is_repeat: at.repeated, physical: None })
+        stored
     });
     stored.collect()
 }
 
-pub async fn end(hosted: &HostedGroup, end: &asked::EndTransaction) -> Result<GroupResponse, Ended> {
+/// Whether a send was the duplicate of a half message that has been rolled back.
+pub(super) fn was_rolled_back(hosted: &HostedGroup, stored: &Stored) -> bool {
+    let StoredAs::Half(id) = &stored.place else { return false };
+    stored.is_repeat
+        && matches!(
+            hosted.state.transaction(id.half, MessageIdHash(id.message_id_hash)),
+            Some(TransactionState::Decided { decision: Decision::Rollback, .. })
+        )
+}
+
+pub async fn end(hosted: &Arc<HostedGroup>, end: &asked::EndTransaction) -> Result<GroupResponse, Ended> {
     let topic = match &end.topic {
         Some(name) => hosted.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?.id,
         None => TopicId(end.id.topic_id),
@@ -117,7 +124,7 @@ pub async fn end(hosted: &HostedGroup, end: &asked::EndTransaction) -> Result<Gr
             asked::DecisionSource::Administrator => DecisionSource::Administrator,
         },
     };
-    let answer = hosted.propose(Command::EndTransaction(command).encode(hosted.now())).await?;
+    let answer = shared_entries::propose(hosted, &Command::EndTransaction(command)).await?;
     let ended = match answer {
         Answer::TransactionEnded(ended) => ended,
         Answer::Refused(unknown @ Refusal::TransactionUnknown) => {
@@ -153,7 +160,7 @@ async fn reject(
     refused: Refused,
 ) -> Result<GroupResponse, Ended> {
     if end.source != DecisionSource::Administrator {
-        transaction_conflicts::report(hosted, end, was_decided).await?;
+        Box::pin(transaction_conflicts::report(hosted, end, was_decided)).await?;
     }
     Ok(GroupResponse::Refused(refused))
 }

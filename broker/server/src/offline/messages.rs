@@ -105,16 +105,16 @@ pub fn export(
     let mut has_outcomes = false;
     let survey = log.survey(|entry| {
         let command = (entry.kind == EntryKind::Normal).then(|| Command::decode(&entry.payload));
-        has_outcomes |= matches!(
-            command,
-            Some(Ok((
-                _,
+        let Some(Ok((_, command))) = command else { return };
+        has_outcomes |= command.steps().iter().any(|step| {
+            matches!(
+                step,
                 Command::EndTransaction(_)
                     | Command::PublishRolledBack(_)
                     | Command::RecallTimer(_)
                     | Command::WriteMarkers(_)
-            )))
-        );
+            )
+        });
     })?;
     let outcomes = if has_outcomes { outcomes(log)? } else { BTreeMap::new() };
     let summary = Summary {
@@ -298,24 +298,33 @@ fn outcomes(log: &StoppedLog) -> Result<BTreeMap<PhysicalOffset, Status>, Offlin
     for step in log.walk() {
         let Some(Replayed { entry, command, answer, .. }) = reader.replay(step?)? else { continue };
         open_batches.follow(&command, entry.payload_at, &mut outcomes);
-        let (id, status) = match (command, answer) {
-            (Command::EndTransaction(end), Some(Answer::TransactionEnded(ended))) => {
-                (end.transaction, decided(ended.decision))
-            }
-            (Command::EndTransaction(end), None) => (end.transaction, decided(end.decision)),
-            (Command::PublishRolledBack(of), Some(Answer::TransactionResolved(Resolution::Done)) | None) => {
-                outcomes.insert(of.transaction, Status::HalfCommitted);
-                continue;
-            }
-            (Command::RecallTimer(recall), Some(Answer::Recalled(RecallOutcome::Recalled))) => {
-                (recall.physical, Status::Recalled)
-            }
-            (Command::RecallTimer(recall), None) if reader.now < recall.deliver_at => {
-                (recall.physical, Status::Recalled)
-            }
-            _ => continue,
-        };
-        outcomes.entry(id).or_insert(status);
+        for (position, step) in command.steps().iter().enumerate() {
+            let answer = match &answer {
+                Some(Answer::Steps(answers)) => answers.get(position),
+                alone => alone.as_ref(),
+            };
+            let (id, status) = match (step, answer) {
+                (Command::EndTransaction(end), Some(Answer::TransactionEnded(ended))) => {
+                    (end.transaction, decided(ended.decision))
+                }
+                (Command::EndTransaction(end), None) => (end.transaction, decided(end.decision)),
+                (
+                    Command::PublishRolledBack(of),
+                    Some(Answer::TransactionResolved(Resolution::Done)) | None,
+                ) => {
+                    outcomes.insert(of.transaction, Status::HalfCommitted);
+                    continue;
+                }
+                (Command::RecallTimer(recall), Some(Answer::Recalled(RecallOutcome::Recalled))) => {
+                    (recall.physical, Status::Recalled)
+                }
+                (Command::RecallTimer(recall), None) if reader.now < recall.deliver_at => {
+                    (recall.physical, Status::Recalled)
+                }
+                _ => continue,
+            };
+            outcomes.entry(id).or_insert(status);
+        }
     }
     Ok(outcomes)
 }
@@ -369,7 +378,9 @@ fn records<'a>(command: &'a Command, payload_at: PhysicalOffset) -> Vec<Record<'
         | Command::PublishWills(WithRecords { records, .. }) => {
             records.iter().map(|(_, it)| stored(it)).collect()
         }
-        Command::DeliverySteps(it) => it.steps.iter().flat_map(|step| records(step, payload_at)).collect(),
+        Command::DeliverySteps(_) | Command::SharedSteps(_) => {
+            command.steps().iter().flat_map(|step| records(step, payload_at)).collect()
+        }
         Command::AppendDelayed(it) => it.messages.iter().map(|(_, it)| new(it, Status::Delayed)).collect(),
         Command::AppendHalves(it) => it.halves.iter().map(|it| new(&it.message, Status::HalfOpen)).collect(),
         Command::CarryRecords(it) => {
@@ -388,8 +399,8 @@ fn records<'a>(command: &'a Command, payload_at: PhysicalOffset) -> Vec<Record<'
 
 /// Whether the message at this position of its command was stored by it, and its queue offset.
 fn placement(command: &Command, answer: &Answer, mut position: usize) -> (bool, Option<QueueOffset>) {
-    if let (Command::DeliverySteps(shared), Answer::Steps(answers)) = (command, answer) {
-        for (step, answer) in shared.steps.iter().zip(answers) {
+    if let Answer::Steps(answers) = answer {
+        for (step, answer) in command.steps().iter().zip(answers) {
             match position.checked_sub(records(step, PhysicalOffset(0)).len()) {
                 Some(later) => position = later,
                 None => return placement(step, answer, position),

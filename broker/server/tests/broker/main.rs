@@ -19,6 +19,7 @@ mod group_identity;
 mod growth;
 mod http_api;
 mod incomplete_copies;
+mod joined_calls;
 mod kafka;
 mod kept_files;
 mod links;

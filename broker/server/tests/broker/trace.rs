@@ -41,7 +41,7 @@ async fn pages(admin: &mut AdminClient<Channel>, id: &str) -> Vec<wire::TraceMes
     }
 }
 
-async fn rows(admin: &mut AdminClient<Channel>, id: &str) -> Vec<wire::TraceRow> {
+pub(crate) async fn rows(admin: &mut AdminClient<Channel>, id: &str) -> Vec<wire::TraceRow> {
     let rows: Vec<_> = pages(admin, id).await.into_iter().flat_map(|page| page.rows).collect();
     assert!(rows.is_sorted_by_key(|row| (row.term, row.log_index, row.physical_offset)), "{rows:?}");
     for event in rows.iter().cloned().map(ledgermq_admin::describe_event) {

@@ -23,7 +23,8 @@ use crate::LOG_TARGET;
 use crate::answer::{Answer, Refusal, StoredAt};
 use crate::command::{
     AppendHalves, AppendMessages, Command, CommandError, CreateConsumerGroup, CreateTopic,
-    DeleteConsumerGroup, DeleteTopic, RaiseFeatureLevel, UpdateConsumerGroup, UpdateTopic,
+    DeleteConsumerGroup, DeleteTopic, DeliverySteps, RaiseFeatureLevel, SharedSteps, UpdateConsumerGroup,
+    UpdateTopic,
 };
 use crate::consume_queue::{IndexEntry, QueueKey};
 use crate::defects::{self, Defect};
@@ -114,8 +115,8 @@ impl Applied {
             Command::DetachLease(command) => {
                 Ok(Answer::Changed(self.change_invisible(&command, LeaseChange::Detach, effects)))
             }
-            Command::DeliverySteps(command) => {
-                let steps = command.steps.into_iter();
+            Command::DeliverySteps(DeliverySteps { steps }) | Command::SharedSteps(SharedSteps { steps }) => {
+                let steps = steps.into_iter();
                 Ok(Answer::Steps(steps.map(|step| self.execute(step, payload_at, effects)).collect()))
             }
             Command::ExtendLeases(command) => Ok(Answer::Extended(self.extend(&command))),

@@ -1,4 +1,4 @@
-//! Leases and acknowledgements of several consumers, and publishes of several devices, in one log entry.
+//! Leases, acknowledgements, publishes of devices and ends of transactions in one log entry.
 //!
 //! | Bytes | Field |
 //! |---|---|
@@ -22,49 +22,93 @@ pub struct DeliverySteps {
     pub steps: Vec<Command>,
 }
 
-fn step_kind(number: u8) -> Option<Kind> {
-    Kind::from_number(number).filter(|kind| {
-        matches!(
-            kind,
-            Kind::LeaseMessages
-                | Kind::LeaseInOrder
-                | Kind::AckMessages
-                | Kind::ChangeInvisible
-                | Kind::DetachLease
-                | Kind::SuspendDelivery
-                | Kind::PublishFromDevice
-        )
-    })
+/// Like [`DeliverySteps`], and a step may also end a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SharedSteps {
+    pub steps: Vec<Command>,
 }
 
-/// Encodes one entry from commands that [`Command::encode`] has encoded. Their own stamps are dropped.
-pub fn encode_delivery_steps(stamped_at: UnixMillis, steps: &[Bytes]) -> Bytes {
+impl Command {
+    /// The steps of a shared entry. Any other command is its own only step.
+    pub fn steps(&self) -> &[Self] {
+        match self {
+            Self::DeliverySteps(DeliverySteps { steps }) | Self::SharedSteps(SharedSteps { steps }) => steps,
+            alone => std::slice::from_ref(alone),
+        }
+    }
+}
+
+impl Kind {
+    fn is_delivery_step(self) -> bool {
+        matches!(
+            self,
+            Self::LeaseMessages
+                | Self::LeaseInOrder
+                | Self::AckMessages
+                | Self::ChangeInvisible
+                | Self::DetachLease
+                | Self::SuspendDelivery
+                | Self::PublishFromDevice
+        )
+    }
+
+    fn is_shared_step(self) -> bool {
+        self.is_delivery_step() || self == Self::EndTransaction
+    }
+}
+
+/// Encodes one entry from commands that [`Command::encode`] has encoded. Their own stamps are dropped. The entry is of
+/// the oldest kind that takes them all.
+pub fn encode_steps(stamped_at: UnixMillis, steps: &[Bytes]) -> Bytes {
+    let kind_of = |step: &Bytes| {
+        let kind = Kind::from_number(step[KIND_AT]).filter(|kind| kind.is_shared_step());
+        kind.expect("only some kinds of commands share an entry")
+    };
+    let is_delivery = steps.iter().all(|step| kind_of(step).is_delivery_step());
     let mut out = BytesMut::with_capacity(HEADER_BYTES + steps.iter().map(Bytes::len).sum::<usize>());
-    put_header(&mut out, Kind::DeliverySteps, stamped_at);
+    put_header(&mut out, if is_delivery { Kind::DeliverySteps } else { Kind::SharedSteps }, stamped_at);
     put_count(&mut out, steps.len());
     for step in steps {
-        let kind = step_kind(step[KIND_AT]).expect("only some kinds of commands share an entry");
-        out.put_u8(kind as u8);
+        out.put_u8(kind_of(step) as u8);
         out.put_slice(&step[HEADER_BYTES..]);
     }
     out.freeze()
 }
 
+fn put_steps(steps: &[Command], out: &mut BytesMut) {
+    put_count(out, steps.len());
+    for step in steps {
+        out.put_u8(step.kind() as u8);
+        step.put_body(out);
+    }
+}
+
+fn read_steps(reader: &mut FieldReader<'_>, is_step: fn(Kind) -> bool) -> Result<Vec<Command>, CommandError> {
+    let mut steps = Vec::new();
+    for _ in 0..reader.u32("steps")? {
+        let kind = Kind::from_number(reader.u8("step kind")?).filter(|kind| is_step(*kind));
+        let kind = kind.ok_or_else(|| reader.malformed("step kind"))?;
+        steps.push(Command::read_body(kind, reader)?);
+    }
+    Ok(steps)
+}
+
 impl Body for DeliverySteps {
     fn put(&self, out: &mut BytesMut) {
-        put_count(out, self.steps.len());
-        for step in &self.steps {
-            out.put_u8(step.kind() as u8);
-            step.put_body(out);
-        }
+        put_steps(&self.steps, out);
     }
 
     fn read(reader: &mut FieldReader<'_>) -> Result<Self, CommandError> {
-        let mut steps = Vec::new();
-        for _ in 0..reader.u32("steps")? {
-            let kind = step_kind(reader.u8("step kind")?).ok_or_else(|| reader.malformed("step kind"))?;
-            steps.push(Command::read_body(kind, reader)?);
-        }
-        Ok(Self { steps })
+        Ok(Self { steps: read_steps(reader, Kind::is_delivery_step)? })
+    }
+}
+
+impl Body for SharedSteps {
+    fn put(&self, out: &mut BytesMut) {
+        put_steps(&self.steps, out);
+    }
+
+    fn read(reader: &mut FieldReader<'_>) -> Result<Self, CommandError> {
+        Ok(Self { steps: read_steps(reader, Kind::is_shared_step)? })
     }
 }

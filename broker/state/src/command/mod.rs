@@ -76,7 +76,7 @@ pub use delivery::{
     AckEntry, AckMessages, ChangeInvisible, ExtendLeases, LeaseExtension, LeaseMessages, LeasePart,
     ReleaseClient,
 };
-pub use delivery_steps::{DeliverySteps, encode_delivery_steps};
+pub use delivery_steps::{DeliverySteps, SharedSteps, encode_steps};
 pub use directory::{
     BeginOperation, CompleteOperation, Fence, GroupList, GroupRecord, OperationStep, Subject,
 };
@@ -235,6 +235,7 @@ commands! {
     12 ReleaseClient(ReleaseClient) since BASE,
     13 DetachLease(ChangeInvisible) since DETACHED_LEASES,
     220 DeliverySteps(DeliverySteps) since SHARED_DELIVERY_ENTRIES,
+    221 SharedSteps(SharedSteps) since SHARED_TRANSACTION_ENDS,
     20 AppendHalves(AppendHalves) since BASE,
     21 EndTransaction(EndTransaction) since BASE,
     22 CountTransactionChecks(CountTransactionChecks) since BASE,

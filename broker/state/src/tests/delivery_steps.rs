@@ -1,4 +1,4 @@
-//! Leases and acknowledgements that share a log entry.
+//! Commands that share a log entry.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn ack(consumer_group: ConsumerGroupId, topic: TopicId, lease: &Granted) -> Comm
 
 fn shared(steps: &[Command], now: UnixMillis) -> Bytes {
     let encoded: Vec<Bytes> = steps.iter().map(|step| step.encode(UnixMillis(0))).collect();
-    encode_delivery_steps(now, &encoded)
+    encode_steps(now, &encoded)
 }
 
 #[test]
@@ -90,4 +90,26 @@ fn a_shared_entry_is_rejected_below_its_level_and_with_other_commands_as_steps()
         assert_eq!(replica.propose(&command), Answer::Refused(Refusal::Malformed));
     }
     assert!(replica.state.topic("t").is_some());
+}
+
+#[test]
+fn the_end_of_a_transaction_makes_a_shared_entry_of_another_kind() {
+    let steps = vec![Command::EndTransaction(EndTransaction {
+        topic: TopicId(2),
+        transaction: PhysicalOffset(3),
+        message: MessageIdHash(4),
+        decision: Decision::Commit,
+        source: DecisionSource::Producer,
+    })];
+    let (bytes, alone) = (shared(&steps, UnixMillis(7)), steps[0].encode(UnixMillis(7)));
+    let expected: [&[u8]; 3] = [&[1, 221, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0], &[1, 0, 0, 0, 21], &alone[12..]];
+    assert_eq!(bytes, expected.concat());
+    let command = Command::SharedSteps(SharedSteps { steps: steps.clone() });
+    assert_eq!(Command::decode(&bytes), Ok((UnixMillis(7), command.clone())));
+
+    let mut replica = Replica::in_memory();
+    assert_eq!(replica.propose(&command), Answer::Steps(vec![Answer::Refused(Refusal::TransactionUnknown)]));
+    assert_eq!(Replica::at_first_level().propose(&command), Answer::Refused(Refusal::Malformed));
+    let as_level_3 = Command::DeliverySteps(DeliverySteps { steps });
+    assert_eq!(replica.propose(&as_level_3), Answer::Refused(Refusal::Malformed));
 }

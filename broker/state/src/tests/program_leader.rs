@@ -296,13 +296,19 @@ impl Leader {
                 let Some((of, transaction, id)) = self.half(*which) else { return };
                 // Now and then by a wrong topic.
                 let topic = if which % 7 == 0 { TopicId(*topic) } else { of };
-                self.propose_command(&Command::EndTransaction(EndTransaction {
+                let end = Command::EndTransaction(EndTransaction {
                     topic,
                     transaction,
                     message: MessageIdHash::of(id.as_bytes()),
                     decision: if *commit { Decision::Commit } else { Decision::Rollback },
                     source: DecisionSource::Check,
-                }));
+                });
+                // Or together with its retry.
+                self.propose_command(&if which % 3 == 0 {
+                    Command::SharedSteps(SharedSteps { steps: vec![end.clone(), end] })
+                } else {
+                    end
+                });
             }
             Step::CountChecks(checks, next_check_ms) => {
                 let command =

@@ -95,13 +95,11 @@ impl Story {
         self.known.log_time_ms = self.known.log_time_ms.max(stamped_at.get());
         let log_time = UnixMillis(self.known.log_time_ms);
         let page = &mut Page { state, entry, log_time, rows };
-        if let Command::DeliverySteps(shared) = command {
-            for step in &shared.steps {
-                let Command::PublishFromDevice(publish) = step else { continue };
-                let messages = publish.records.iter().filter(|(topic, _)| *topic == self.topic);
-                messages.for_each(|(_, m)| self.stored(page, "stored", m.record_at, &m.id, &m.record));
-            }
-        }
+        command.steps().iter().for_each(|step| self.step(page, step));
+    }
+
+    fn step(&mut self, page: &mut Page<'_>, command: &Command) {
+        let log_time = page.log_time;
         match command {
             Command::AppendMessages(append) if append.topic == self.topic => {
                 append
@@ -225,7 +223,6 @@ impl Story {
                     }
                 });
             }
-            Command::DeliverySteps(shared) => shared.steps.iter().for_each(|step| self.delivery(page, step)),
             Command::ExtendLeases(extend) => {
                 for lease in &extend.extensions {
                     if (lease.topic, lease.queue, lease.offset) != (self.topic, queue, at) {
