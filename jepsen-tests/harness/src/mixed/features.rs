@@ -24,6 +24,8 @@ pub enum Feature {
     Batches,
     /// The SDK's batching producer.
     AutoBatching,
+    /// The SDK's clients make concurrent calls, which a broker joins.
+    JoinedCalls,
     /// Compressed bodies and record batches.
     Compression,
     /// Bodies with every byte value.
@@ -152,7 +154,7 @@ impl Feature {
     pub fn prerequisites(self) -> &'static [Self] {
         match self {
             Grpc | Remoting | Kafka | Mqtt | Http => &[],
-            AutoBatching | Streams | Certificates => &[Grpc],
+            AutoBatching | JoinedCalls | Streams | Certificates => &[Grpc],
             Tokens => &[Grpc, Kafka, Mqtt, Http],
             Compression => &[Remoting, Kafka],
             Fifo | Delays | Transactions | Nacks | Reset => &[Grpc, Http],

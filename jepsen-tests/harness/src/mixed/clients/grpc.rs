@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::{OptionFuture, try_join_all};
 use ledgermq_checkers::accounts::{self, Delivery};
 use ledgermq_client::{
     Client, ConsumerOptions, Message, MessageStream, Outcome, Producer, ReceivedHalf, ReceivedMessage,
@@ -16,6 +17,8 @@ use crate::mixed::context::{Actor, Context, Topic};
 use crate::mixed::features::Feature;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The SDK names the broker groups in turn, and only receives for the same one are joined.
+const JOINED_RECEIVES: usize = 8;
 
 /// A client that connects on first use, and then reconnects by itself.
 #[derive(Default)]
@@ -62,6 +65,8 @@ pub struct GrpcWriter {
     transactional: Option<TransactionalProducer>,
     transaction: Option<Transaction>,
     recall_handle: String,
+    /// The last acknowledged FIFO message that was sent alone.
+    last_in_order: Option<Message>,
 }
 
 impl Writer for GrpcWriter {
@@ -78,10 +83,15 @@ impl Writer for GrpcWriter {
             message.deliver_at = request.deliver_at;
             messages.push(message);
         }
+        let single = if let [only] = &messages[..] { Some(only.clone()) } else { None };
+        // A retry accompanies the send. The SDK would make one of the same message group wait.
+        let retry = if topic == Topic::Orders { &self.last_in_order } else { &single };
+        let retry = retry.clone().filter(|_| actor.sometimes(Feature::JoinedCalls, 50));
         if topic == Topic::Payments {
             let producer =
                 self.transactional.get_or_insert_with(|| checking_producer(&client, &actor.context));
-            self.transaction = Some(producer.send(messages.remove(0)).await?);
+            let retried = OptionFuture::from(retry.map(|retry| producer.send(retry)));
+            self.transaction = Some(tokio::join!(producer.send(messages.remove(0)), retried).0?);
         } else if request.is_auto_batched {
             let producer = client.batching_producer().batch_messages(3).build()?;
             for message in messages {
@@ -89,15 +99,21 @@ impl Writer for GrpcWriter {
             }
             producer.close().await?;
         } else {
-            let mut receipts =
-                self.producer.get_or_insert_with(|| client.producer()).send_many(messages).await?;
+            let producer = self.producer.get_or_insert_with(|| client.producer());
+            let retried = OptionFuture::from(retry.map(|retry| producer.send(retry)));
+            let mut receipts = tokio::join!(producer.send_many(messages), retried).0?;
             self.recall_handle = receipts.pop().context("no receipt")?.recall_handle;
+            self.last_in_order = single.filter(|_| topic == Topic::Orders);
         }
         Ok(())
     }
 
     async fn decide(&mut self, actor: &mut Actor, decision: Decision) -> anyhow::Result<()> {
         match decision {
+            Decision::Commit if actor.sometimes(Feature::JoinedCalls, 50) => {
+                let transaction = self.transaction.as_ref().context("no transaction")?;
+                tokio::try_join!(transaction.commit(), transaction.commit())?;
+            }
             Decision::Commit => self.transaction.as_ref().context("no transaction")?.commit().await?,
             Decision::Abort => self.transaction.as_ref().context("no transaction")?.rollback().await?,
             Decision::Recall => {
@@ -133,7 +149,15 @@ impl Reader for SimpleReader {
                 none.insert(Sdk::default().client(actor).await?.simple_consumer(options))
             }
         };
-        self.held = consumer.receive(32).await?;
+        self.held = if actor.sometimes(Feature::JoinedCalls, 50) {
+            try_join_all((0..JOINED_RECEIVES).map(|_| consumer.receive(1)))
+                .await?
+                .into_iter()
+                .flatten()
+                .collect()
+        } else {
+            consumer.receive(32).await?
+        };
         Ok(self.held.iter().map(delivery).collect())
     }
 
