@@ -59,11 +59,11 @@ async fn the_first_event_outlasts_activity_the_size_limit_a_failover_and_a_resto
     let mut old = Bed::stable(limited).await?;
     let (first, client) = (first_event(&old).await?, connect(&old).await?);
     ensure!(first.starts_with(r#"{"number":1,"#) && first.contains("the first administrator"), "{first}");
+    let first_segment = old.cluster.log_dir(Broker(1), 1).join(format!("{:020}.log", 0));
+    ensure!(first_segment.exists());
     make_changes(&client, changes).await?;
 
     // The segment with the first event goes, although the audit log has not expired.
-    let first_segment = old.cluster.log_dir(Broker(1), 1).join(format!("{:020}.log", 0));
-    ensure!(first_segment.exists());
     for _ in 0..5 * SEGMENT_BYTES / (1 << 20) {
         client.producer().send(Message::new("bulk", vec![7; 1 << 20])).await?;
     }
