@@ -24,6 +24,9 @@ pub struct MqttSection {
     /// Maximum time for which a session outlives its connection, and the time for persistent sessions of MQTT
     /// 3.1.1. 4294967295 means forever.
     pub session_expiry_max_s: u32,
+    /// Maximum estimated memory of all sessions, on each replica of the broker group with the lowest id. A session
+    /// with one subscription counts about 1,200 bytes. The value of that group's leader applies, from feature level 4.
+    pub sessions_memory_bytes: u64,
     /// Origins of the web pages that may connect over WebSocket, such as `https://app.example.com`, or `*`.
     /// Pages on `localhost` always may, and all pages may if `access.mode` is `enforcing` and there is no
     /// `anonymous_user`.
@@ -38,6 +41,7 @@ impl Default for MqttSection {
             keep_alive_max_s: 0,
             packet_max_bytes: 1024 * 1024,
             session_expiry_max_s: 7 * 24 * 3600,
+            sessions_memory_bytes: ledgermq_common::devices::SESSIONS_BYTES_DEFAULT,
             websocket_origins: Vec::new(),
         }
     }
@@ -51,6 +55,7 @@ impl MqttSection {
         within("mqtt.connections_max", self.connections_max.into(), 1, 1_000_000)?;
         within("mqtt.packet_max_bytes", self.packet_max_bytes.into(), 1024, 4 * 1024 * 1024)?;
         within("mqtt.session_expiry_max_s", self.session_expiry_max_s.into(), 1, u32::MAX.into())?;
+        within("mqtt.sessions_memory_bytes", self.sessions_memory_bytes, 64 * 1024, 1 << 40)?;
         let mut origins = self.websocket_origins.iter().enumerate().filter(|(_, origin)| *origin != "*");
         origins.try_for_each(|(i, origin)| check_origin(&format!("mqtt.websocket_origins[{i}]"), origin))
     }

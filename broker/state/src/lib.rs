@@ -46,6 +46,7 @@
 //! | `queue_reads`, `opened_batch` | reading a queue, and the messages of a batch record |
 //! | `consume_queue` | queue offset → place in the CommitLog, for a million queues |
 //! | `key_index`, `message_search` | message ids and keys → records |
+//! | `subject_index` | MQTT filters → queue offsets |
 //! | `timers` | delayed messages that wait for their time |
 //! | `runs` | the immutable files and frozen tails that the indexes and the timers share, and their compaction |
 //! | `records`, `encoded` | the state as records, for checkpoints and snapshots; what is to be said of a kind of record stands in `applied`, beside what it keeps |
@@ -97,6 +98,7 @@ mod runs;
 mod shared_files;
 mod snapshot;
 mod stats;
+mod subject_index;
 mod timer_questions;
 mod timers;
 mod topic_map;
@@ -164,8 +166,8 @@ pub use command::{
 pub use command::{BatchTopic, StoreBatch, encode_batch, encoded_batch_bytes};
 pub use command::{
     BindTopic, ChangeSubscriptions, CloseShare, Connecting, ConnectionEnd, DeleteRetained, DisconnectDevices,
-    EndDeviceSession, ExpireDevices, KeepForSessions, OpenShare, PublishedItem, Publishing, ReportProgress,
-    SessionReport, SettleStreams, UnbindTopic, Wills, records_bytes,
+    EndDeviceSession, ExpireDevices, KeepForSessions, LimitSessions, OpenShare, PublishedItem, Publishing,
+    ReportProgress, SessionReport, SettleStreams, UnbindTopic, Wills, records_bytes,
 };
 pub use command::{CatalogChange, CatalogEntry, ChangeCatalog, CreateConfiguredTopic, TopicPart, TopicPlan};
 pub use command::{ChangeAccess, ChangeQuota, ChangeRole, Deed, NoteDeed};
@@ -227,6 +229,7 @@ pub use retention::{CarryPlan, LogPins, Pinned, RetentionView};
 pub use retries::{FailedMessage, LeftRetries, NotSentBack};
 pub use route_changes::RouteVersion;
 pub use stats::QueueLag;
+pub use subject_index::{IndexedMessage, SubjectIndex};
 pub use transaction_questions::{OpenTransaction, TransactionQuery, TransactionState};
 
 pub use timer_questions::{PendingTimer, TimerState};

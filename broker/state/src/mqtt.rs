@@ -20,6 +20,7 @@ pub struct DeviceStats {
     pub sessions: usize,
     pub connected: usize,
     pub sessions_bytes: usize,
+    pub sessions_bytes_max: u64,
     pub retained: usize,
     pub retained_bytes: usize,
     /// Messages that were stored, and not retained because the table was full.
@@ -37,6 +38,7 @@ impl BrokerState {
             sessions: devices.sessions.by_epoch.len(),
             connected: devices.sessions.connected.len(),
             sessions_bytes: devices.sessions.bytes,
+            sessions_bytes_max: devices.sessions.bytes_max(),
             retained: devices.retained.values.len(),
             retained_bytes: devices.retained.bytes,
             not_retained: devices.counters.not_retained,

@@ -235,7 +235,7 @@ records! {
     TopicReopened GroupReopened
     HeldMessageGroups LastHandover Removal
     Seal PendingSeal
-    SessionRetention
+    SessionRetention SessionLimit
     History HistoryEnds FollowedEpoch LastCut
     GroupList LastOperation OpenOperation FailedOperation FenceFloor Fence TopicStamp
     AuditHead AccessRole

@@ -70,6 +70,9 @@ pub const DEVICE_SESSIONS: FeatureLevel = FeatureLevel::new(3);
 /// late wills (`broker/state/src/applied/mqtt`).
 pub const DEVICE_BACKLOGS: FeatureLevel = FeatureLevel::new(4);
 
+/// The memory for device sessions is a setting.
+pub const SESSION_MEMORY: FeatureLevel = FeatureLevel::new(4);
+
 /// Users and their rules, and what administrators did.
 pub const ACCESS: FeatureLevel = FeatureLevel::new(1);
 

@@ -27,7 +27,8 @@ use ledgermq_broker::execution::roster::{self, Change, Members};
 use ledgermq_broker::execution::{
     Beside, EntryLimits, Executor, HostedGroup, Parts, Records, RetentionSettings, Settings,
     TransactionSettings, Waiters, bury_exhausted, check_transactions, fire_timers, grow_topics,
-    keep_device_sessions, keep_retention, renew_leases, sweep_transactions, watch_subscriptions,
+    index_subjects, keep_device_sessions, keep_retention, renew_leases, sweep_transactions,
+    watch_subscriptions,
 };
 use ledgermq_broker::metrics::Metrics;
 use ledgermq_common::clock::{Clock, SteppedClock};
@@ -62,7 +63,7 @@ const CHECKS_MAX: u32 = 3;
 /// Small, so that one moment's work takes several entries. The segments here hold no more than one of the
 /// longest records.
 const ENTRY_LIMITS: EntryLimits =
-    EntryLimits { timers: 3, letters: 4, carried_bytes: 1, kept_file_bytes: 4 << 10 };
+    EntryLimits { timers: 3, letters: 4, carried_bytes: 1, kept_file_bytes: 4 << 10, subject_postings: 32 };
 const RETENTION_LOOK_MS: u64 = 250;
 const LEVEL_LOOK: Duration = Duration::from_millis(20);
 const SUBSCRIPTION_LAPSE: Duration = Duration::from_secs(30);
@@ -116,6 +117,7 @@ impl Leader {
         tokio::spawn(watch_subscriptions(of()));
         tokio::spawn(renew_leases(of()));
         if plan.has_devices {
+            tokio::spawn(index_subjects(of()));
             tokio::spawn(keep_device_sessions(of(), edge.clone()));
         }
         if plan.has_transfers {
@@ -329,5 +331,6 @@ pub fn settings(node: usize, plan: &Plan) -> Settings {
         entry_limits: ENTRY_LIMITS,
         auto_creation: ledgermq_broker::execution::AutoCreation::UNLIMITED,
         audit_retention_ms: 0,
+        sessions_memory_bytes: ledgermq_common::devices::SESSIONS_BYTES_DEFAULT,
     }
 }

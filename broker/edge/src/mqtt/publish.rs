@@ -14,7 +14,7 @@
 use std::sync::atomic::Ordering;
 
 use ledgermq_common::devices::{
-    DeviceMessage, NotStored, PUBLISH_MESSAGES_MAX, RETAINED_BYTES_MAX, RETAINED_MAX, SESSIONS_BYTES_MAX,
+    DeviceMessage, NotStored, PUBLISH_MESSAGES_MAX, RETAINED_BYTES_MAX, RETAINED_MAX,
 };
 use ledgermq_common::headers::{HEADERS_BYTES_MAX, HEADERS_MAX};
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
@@ -216,10 +216,8 @@ fn not_stored(reason: u32, message: &DeviceMessage, topic: &str) -> Refused {
         ),
         Some(NotStored::SessionsFull) => (
             Code::TooManyRequests,
-            format!(
-                "the sessions take {} MiB, which is the limit; release packet ids first",
-                SESSIONS_BYTES_MAX >> 20
-            ),
+            "the sessions take all of mqtt.sessions_memory_bytes; release packet ids first, or raise it"
+                .to_owned(),
         ),
         None => (Code::InternalServerError, format!("the leader gave the unknown reason {reason}")),
     };

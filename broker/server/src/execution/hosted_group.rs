@@ -66,6 +66,7 @@ pub struct Settings {
     pub auto_creation: AutoCreation,
     /// 0: forever.
     pub audit_retention_ms: u64,
+    pub sessions_memory_bytes: u64,
 }
 
 /// What one entry takes at most, so that apply does not hold others up; the rest is for the next.
@@ -77,11 +78,19 @@ pub struct EntryLimits {
     /// Of records that are carried to the end of the log; a single one may be larger.
     pub carried_bytes: usize,
     pub kept_file_bytes: u64,
+    /// Of a subject index in memory, before they are written as a run.
+    pub subject_postings: usize,
 }
 
 impl Default for EntryLimits {
     fn default() -> Self {
-        Self { timers: 2_048, letters: 256, carried_bytes: 1024 * 1024, kept_file_bytes: 24 * 1024 * 1024 }
+        Self {
+            timers: 2_048,
+            letters: 256,
+            carried_bytes: 1024 * 1024,
+            kept_file_bytes: 24 * 1024 * 1024,
+            subject_postings: 200_000,
+        }
     }
 }
 

@@ -127,7 +127,7 @@ pub use inspect::History;
 pub use kafka::partition_groups::coordinate_partition_groups;
 pub use kafka::producers::sweep_transactions;
 pub use lite::sweep_lite;
-pub use mqtt::keep_device_sessions;
+pub use mqtt::{index_subjects, keep_device_sessions};
 pub use naming::{consumer_group as describe_consumer_group, describe_view as describe_topic};
 pub use records::Records;
 pub use removal::leave_cluster;

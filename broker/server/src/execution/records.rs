@@ -168,6 +168,17 @@ fn read(hosted: &HostedGroup, at: PhysicalOffset, bytes: u32) -> Result<Option<B
     }
 }
 
+/// Whether this replica lacks a retained part of the log, as a follower does while it receives a snapshot.
+pub(super) fn is_absent(hosted: &HostedGroup, at: PhysicalOffset) -> bool {
+    use ReadError::{Beyond, Released, ReleasedEntry};
+    !is_kept(at)
+        && at >= hosted.state.retained_from()
+        && matches!(
+            hosted.records.read(at, LENGTH_BYTES),
+            Err(Released { .. } | ReleasedEntry { .. } | Beyond { .. })
+        )
+}
+
 /// Makes a reference name a copy of its message in the log, if other replicas may not have the message at its address.
 pub(super) async fn copy_to_log(hosted: &HostedGroup, reference: &mut DeadLetterRecord) -> Result<(), Ended> {
     let at = reference.physical;

@@ -8,10 +8,11 @@ use crate::execution::HostedGroup;
 
 type Value = fn(&DeviceStats) -> u64;
 
-const FAMILIES: [(&Metric, Value); 6] = [
+const FAMILIES: [(&Metric, Value); 7] = [
     (metrics::ledgermq_mqtt_sessions, |of| of.sessions as u64),
     (metrics::ledgermq_mqtt_sessions_connected, |of| of.connected as u64),
     (metrics::ledgermq_mqtt_sessions_bytes, |of| of.sessions_bytes as u64),
+    (metrics::ledgermq_mqtt_sessions_limit_bytes, |of| of.sessions_bytes_max),
     (metrics::ledgermq_mqtt_retained_messages, |of| of.retained as u64),
     (metrics::ledgermq_mqtt_retained_bytes, |of| of.retained_bytes as u64),
     (metrics::ledgermq_mqtt_not_retained_total, |of| of.not_retained),

@@ -172,6 +172,7 @@ pub async fn open(
             entry_limits: EntryLimits::default(),
             auto_creation: config.into(),
             audit_retention_ms: config.access.audit_retention_ms(),
+            sessions_memory_bytes: config.mqtt.sessions_memory_bytes,
         },
         metrics: Arc::clone(&shared.metrics),
         stopping: shared.stopping.clone(),

@@ -147,6 +147,7 @@ impl Supervisor {
         tasks.spawn(grow_topics(weak(), self.edge.clone()));
         tasks.spawn(crate::execution::leave_cluster(weak(), self.edge.clone()));
         tasks.spawn(crate::execution::keep_directory(weak(), self.edge.clone()));
+        tasks.spawn(crate::execution::index_subjects(weak()));
         tasks.spawn(keep_device_sessions(weak(), self.edge.clone()));
         tasks.spawn(announce::announce(
             weak(),

@@ -239,6 +239,7 @@ impl Applied {
             Command::BindTopic(command) => Ok(Answer::Device(self.bind_topic(&command, effects))),
             Command::UnbindTopic(command) => self.unbind_topic(&command, effects).map(Answer::Device),
             Command::SettleStreams(command) => Ok(Answer::Device(self.settle_streams(&command))),
+            Command::LimitSessions(command) => Ok(Answer::Device(self.limit_sessions(&command))),
             Command::KeepForSessions(command) => Ok(Answer::Device(self.keep_for_sessions(command))),
             Command::EndDeviceSession(command) => Ok(Answer::Device(self.end_device_session(command))),
             Command::DeleteRetained(command) => Ok(Answer::Device(self.delete_retained(&command))),

@@ -113,9 +113,9 @@ pub use mixed::SetMixedTopic;
 pub use mode::{SetGroupMode, SetPops};
 pub use mqtt::{
     BindTopic, ChangeSubscriptions, CloseShare, ConnectDevice, Connecting, ConnectionEnd, DeleteRetained,
-    DisconnectDevices, EndDeviceSession, ExpireDevices, KeepForSessions, OpenShare, PublishFromDevice,
-    PublishWills, PublishedItem, Publishing, ReportProgress, SessionReport, SettleStreams, UnbindTopic,
-    Wills, WithRecords, records_bytes,
+    DisconnectDevices, EndDeviceSession, ExpireDevices, KeepForSessions, LimitSessions, OpenShare,
+    PublishFromDevice, PublishWills, PublishedItem, Publishing, ReportProgress, SessionReport, SettleStreams,
+    UnbindTopic, Wills, WithRecords, records_bytes,
 };
 pub use naming::{
     Backoff, ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, DeleteConsumerGroup, DeleteTopic,
@@ -330,6 +330,7 @@ commands! {
     195 CloseShare(CloseShare) since DEVICE_SESSIONS,
     196 SettleStreams(SettleStreams) since DEVICE_BACKLOGS,
     197 KeepForSessions(KeepForSessions) since DEVICE_BACKLOGS,
+    198 LimitSessions(LimitSessions) since SESSION_MEMORY,
     130 ChangeAccess(ChangeAccess) since ACCESS,
     131 NoteDeed(NoteDeed) since ACCESS,
     132 AppendAudit(AppendAudit) since AUDIT_LOG,

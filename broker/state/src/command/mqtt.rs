@@ -176,6 +176,12 @@ pub struct KeepForSessions {
     pub seconds: BTreeMap<String, u32>,
 }
 
+/// Sets the estimated memory that all sessions together may take. Sessions beyond a lower limit stay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LimitSessions {
+    pub bytes: u64,
+}
+
 /// Starts the consumer group of a share at the ends of the topics, once for each number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenShare {
@@ -262,6 +268,7 @@ encoded_fields!(BindTopic { topic, home, parts, is_refresh });
 encoded_fields!(UnbindTopic { topic });
 encoded_fields!(SettleStreams { ends, finished, cuts });
 encoded_fields!(KeepForSessions { seconds });
+encoded_fields!(LimitSessions { bytes });
 encoded_fields!(OpenShare { consumer_group, number, topics });
 encoded_fields!(CloseShare { consumer_group, number });
 

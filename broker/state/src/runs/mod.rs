@@ -14,6 +14,7 @@
 //! | [`consume_queue`](crate::consume_queue) | a directory of queues, whose entries are addressed by offset | its entries have expired |
 //! | [`key_index`](crate::key_index) | [`SortedRun`] | the log of its entries is released |
 //! | [`timers`](crate::timers) | [`SortedRun`] | its timers have fired |
+//! | [`subject_index`](crate::subject_index), which writes its own runs | [`SortedRun`] | its messages have expired |
 
 mod sorted;
 mod table;
@@ -190,7 +191,7 @@ pub(crate) fn compact<R: RunFile, T>(
 }
 
 /// Returns how many of the newest runs become one, given the entries of each run, oldest first.
-fn runs_to_merge(runs: &[usize]) -> Option<usize> {
+pub(crate) fn runs_to_merge(runs: &[usize]) -> Option<usize> {
     let class = |run: usize| {
         let mut class = 0;
         let mut entries = RUN_ENTRIES_SMALLEST;

@@ -46,6 +46,7 @@ pub(super) enum DeviceStep {
     /// How many closed streams are finished.
     Settle(usize),
     Keep,
+    Limit(u64),
     /// A share's number, and whether it is opened or closed.
     Share(u64, bool),
 }
@@ -75,6 +76,7 @@ pub(super) fn device_step() -> impl Strategy<Value = DeviceStep> {
         1 => (0u8..3).prop_map(DeviceStep::Unbind),
         1 => (0usize..3).prop_map(DeviceStep::Settle),
         1 => Just(DeviceStep::Keep),
+        1 => (2_000..1_000_000u64).prop_map(DeviceStep::Limit),
         2 => (1u64..4, any::<bool>()).prop_map(|(number, opens)| DeviceStep::Share(number, opens)),
     ]
 }
@@ -205,6 +207,7 @@ pub(super) fn command(replica: &Replica, step: &DeviceStep) -> Bytes {
             let finished = state.bindings().closed.iter().take(*count).cloned().collect();
             Command::SettleStreams(SettleStreams { finished, ..SettleStreams::default() })
         }
+        DeviceStep::Limit(bytes) => Command::LimitSessions(LimitSessions { bytes: *bytes }),
         DeviceStep::Keep => {
             Command::KeepForSessions(KeepForSessions { seconds: state.retention_wanted_by_sessions() })
         }

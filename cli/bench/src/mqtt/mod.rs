@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`publish`] | QoS 1 messages per second into a persistent session |
 //! | [`fan_out`] | many persistent subscribers of one name, which move to another node when theirs fails |
+//! | [`fleet`] | stored sessions, and resuming them behind the messages of others |
 
 pub mod fan_out;
+pub mod fleet;
 pub mod publish;
 
 use std::time::Duration;

@@ -6,6 +6,7 @@ mod compare;
 mod kinds;
 mod local;
 mod mqtt;
+mod mqtt_fleet;
 mod own_cluster;
 mod peers;
 mod recovery;

@@ -7,6 +7,7 @@
 //! | `fan_out.*` | the subscribers of one name receive some messages | any |
 //! | `*.entries_per_message`, `idle.*` | log entries, including the subscribers' progress; memory of their node | its own cluster |
 //! | `reconnect.*` | the subscribers' node, a follower, is killed | its own cluster |
+//! | `fleet.*`, `resume.*` | [stored sessions](super::mqtt_fleet), instead of the subscribers | with `--sessions` or `--resume-behind` |
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,12 +22,13 @@ use ledgermq_bench::mqtt::publish::{self, PublishSpec};
 use ledgermq_cluster::{Cluster, ClusterPlan, Member, http_get};
 use tokio::time::{Instant, sleep};
 
+use super::mqtt_fleet::{self, FleetArgs};
 use super::own_cluster::wait_for_quiet;
 use super::peers::{PeerCluster, PeerName};
 use super::recovery::line;
 use crate::commands::time_args::seconds;
 
-const GROUP: u32 = 1;
+pub(super) const GROUP: u32 = 1;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 /// As in production.
@@ -62,6 +64,8 @@ pub struct MqttArgs {
     /// Number of messages that each subscriber receives.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     messages: u32,
+    #[command(flatten)]
+    fleet: FleetArgs,
     /// Payload size.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(8..=4_194_304), value_name = "BYTES")]
     message_size: u32,
@@ -134,7 +138,7 @@ async fn of_own_cluster(arguments: &MqttArgs, dir: &Path) -> anyhow::Result<f64>
     std::fs::create_dir(dir)?;
     let mut plan = ClusterPlan::new(binary, dir);
     (plan.mqtt, plan.segment_size_bytes, plan.log) = (true, SEGMENT_SIZE_BYTES, "warn".to_owned());
-    plan.broker_settings.clone_from(&arguments.settings);
+    plan.broker_settings = arguments.fleet.setting().into_iter().chain(arguments.settings.clone()).collect();
     let mut cluster = Cluster::start(plan)?;
     cluster.wait_ready(READY_WITHIN).await?;
     wait_for_quiet(dir).await;
@@ -146,7 +150,9 @@ async fn of_own_cluster(arguments: &MqttArgs, dir: &Path) -> anyhow::Result<f64>
         brokers.iter().map(|broker| cluster.mqtt_address(*broker)).collect::<anyhow::Result<_>>()?;
     let target = Target { addresses, ..Target::default() };
     let rate = publishers(arguments, &target, "publish").await?;
-    if let (Some(&node), true) = (brokers.first(), arguments.subscribers > 0) {
+    if arguments.fleet.is_wanted() {
+        mqtt_fleet::run(&arguments.fleet, &mut cluster, arguments.message_size as usize).await?;
+    } else if let (Some(&node), true) = (brokers.first(), arguments.subscribers > 0) {
         subscribers(arguments, &mut cluster, (leader, node), Audience::new(target)).await?;
     }
     cluster.stop(STOP_WITHIN).await?;
@@ -195,14 +201,14 @@ async fn subscribers(
     audience.broadcast(arguments.messages.into(), size).await?;
     line("one.entries_per_message", (settled_index(cluster, leader).await? - before) / messages, "");
 
-    let resident = resident_kib(cluster, node)?;
+    let resident = resident_kib(cluster.pid(node)?)?;
     subscribe_all(arguments, &mut audience).await?;
     let before = settled_index(cluster, leader).await?;
     let each = |now: f64| (now - resident) / f64::from(arguments.subscribers);
-    line("idle.memory_per_connection", each(resident_kib(cluster, node)?), "KiB");
+    line("idle.memory_per_connection", each(resident_kib(cluster.pid(node)?)?), "KiB");
     broadcast(arguments, &mut audience).await?;
     line("fan_out.entries_per_message", (settled_index(cluster, leader).await? - before) / messages, "");
-    line("idle.memory_after_fan_out", each(resident_kib(cluster, node)?), "KiB");
+    line("idle.memory_after_fan_out", each(resident_kib(cluster.pid(node)?)?), "KiB");
 
     let killed_at = Instant::now();
     cluster.kill(node)?;
@@ -230,14 +236,19 @@ async fn broadcast(arguments: &MqttArgs, audience: &mut Audience) -> anyhow::Res
 /// The index of the last log entry, once the progress of all subscribers is stored.
 async fn settled_index(cluster: &Cluster, leader: Member) -> anyhow::Result<f64> {
     sleep(SETTLE_TIME).await;
-    let metrics = http_get(&cluster.http_address(leader)?, "/metrics").await?.body;
-    let sample = metrics.lines().find(|line| line.starts_with(LAST_INDEX));
-    let index = sample.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-    index.with_context(|| format!("the broker does not export the metric {LAST_INDEX}…}}"))
+    metric(cluster, leader, LAST_INDEX).await
+}
+
+/// The first sample whose line starts with `prefix`.
+pub(super) async fn metric(cluster: &Cluster, broker: Member, prefix: &str) -> anyhow::Result<f64> {
+    let metrics = http_get(&cluster.http_address(broker)?, "/metrics").await?.body;
+    let sample = metrics.lines().find(|line| line.starts_with(prefix));
+    let value = sample.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+    value.with_context(|| format!("the broker does not export the metric {prefix}…}}"))
 }
 
 /// Without the pages of mapped files, which are those of the log.
-fn resident_kib(cluster: &Cluster, member: Member) -> anyhow::Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(member)?))?;
+pub(super) fn resident_kib(pid: u32) -> anyhow::Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     Ok(named_number(&status, "RssAnon:")? as f64)
 }

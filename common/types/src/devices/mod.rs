@@ -30,9 +30,8 @@ pub const FILTERS_PER_REQUEST_MAX: usize = 256;
 pub const IN_FLIGHT_MAX: usize = 128;
 /// Messages, and releases, of one publish request.
 pub const PUBLISH_MESSAGES_MAX: usize = 1024;
-pub const SESSIONS_MAX: usize = 1_000_000;
-/// Memory of each replica of the home.
-pub const SESSIONS_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Memory of each replica of the home, until its leader sets another limit. Apply uses it, so it never changes.
+pub const SESSIONS_BYTES_DEFAULT: u64 = 512 * 1024 * 1024;
 pub const RETAINED_MAX: usize = 1_000_000;
 /// Memory of each replica of the home.
 pub const RETAINED_BYTES_MAX: usize = 256 * 1024 * 1024;

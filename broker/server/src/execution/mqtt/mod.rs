@@ -5,7 +5,8 @@
 //! | `sessions` | connect, subscribe, progress, disconnect |
 //! | `publish` | messages and wills, as records |
 //! | `nodes` | which nodes are alive, takeover notices, audits |
-//! | `streams`, `signatures` | reading streams and retained messages without an entry |
+//! | `streams` | reading streams and retained messages without an entry |
+//! | `indexing` | the subject indexes, on every replica |
 //! | `bindings` | bindings and the consumer groups of shares |
 //! | `backlogs` | retention for sessions, and closed streams |
 //! | `admin` | what administrators list and delete |
@@ -14,10 +15,10 @@
 mod admin;
 mod backlogs;
 mod bindings;
+mod indexing;
 mod nodes;
 mod publish;
 mod sessions;
-mod signatures;
 mod streams;
 mod upkeep;
 
@@ -35,8 +36,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
 pub use self::backlogs::{follow_history, readers_of};
+use self::indexing::SubjectIndexes;
+pub use self::indexing::index_subjects;
 use self::nodes::Nodes;
-use self::signatures::Signatures;
 pub use self::upkeep::keep_device_sessions;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::offsets::barrier;
@@ -48,7 +50,7 @@ const ORPHANS_MAX: usize = 100_000;
 #[derive(Default)]
 pub(super) struct Devices {
     nodes: Nodes,
-    signatures: Signatures,
+    indexes: SubjectIndexes,
     /// Shared from choosing the topic of a message until it is stored, and exclusive for a bind or an unbind. A
     /// message would otherwise be stored behind the end of a closed stream, where no subscriber reads it.
     placing: RwLock<()>,

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{
-    FILTERS_PER_REQUEST_MAX, IN_FLIGHT_MAX, Progress, SESSIONS_BYTES_MAX, SESSIONS_MAX, STREAMS_MAX,
-    ScanPosition, Source, Subscription, Will,
+    FILTERS_PER_REQUEST_MAX, IN_FLIGHT_MAX, Progress, STREAMS_MAX, ScanPosition, Source, Subscription, Will,
 };
 use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::{SUBJECT_BYTES_MAX, check_filter, share_group, split_share};
@@ -21,8 +20,8 @@ use ledgermq_edge::policy::users::{Guard, Intent};
 use ledgermq_edge::request::{CallContext, Code, NotExecuted, Refused};
 use ledgermq_proto::forward::{device, device_reply as reply, device_request as request};
 use ledgermq_state::{
-    ChangeSubscriptions, Command, Connecting, ConnectionEnd, DeviceAnswer, DeviceSession, DisconnectDevices,
-    ReportProgress, SessionReport,
+    ChangeSubscriptions, Command, Connecting, ConnectionEnd, DeviceAnswer, DeviceSession, DeviceStats,
+    DisconnectDevices, ReportProgress, SessionReport,
 };
 
 use super::nodes::Notice;
@@ -81,9 +80,11 @@ pub async fn connect(
                 return Err(Refused::new(Code::Unauthorized, why).into());
             }
             DeviceAnswer::Full => {
-                let mib = SESSIONS_BYTES_MAX >> 20;
+                let DeviceStats { sessions, sessions_bytes_max: limit, .. } = hosted.state.device_stats();
                 let why = format!(
-                    "the limit of {SESSIONS_MAX} sessions or {mib} MiB is reached; delete unused sessions"
+                    "{sessions} sessions have reached the limit of {limit} bytes; delete unused sessions, or raise \
+                     mqtt.sessions_memory_bytes, which needs feature level {}",
+                    ledgermq_common::features::SESSION_MEMORY
                 );
                 return Err(Refused::new(Code::TooManyRequests, why).into());
             }

@@ -18,19 +18,19 @@ use ledgermq_proto::forward::device_request::{Read, ReadRetained};
 use ledgermq_state::{IndexEntry, TopicId, TopicView};
 use tokio::time::Instant;
 
-use super::signatures::{BLOCK_OFFSETS, Block, Pattern, signature};
+use super::indexing::entries;
 use super::{Ended, HostedGroup, Reply, bad_request, barrier};
 use crate::execution::long_poll::LongPoll;
-use crate::execution::records::read_record;
+use crate::execution::records::{message_bytes, read_record};
 use crate::execution::topic_config::check_receive;
 
 /// A page ends with the message that reaches this size.
 const PAGE_BYTES: usize = 1024 * 1024;
 const PAGE_MESSAGES_MAX: u32 = 1024;
 const RETAINED_PER_PAGE_MAX: usize = 256;
-/// What one filtered read examines: blocks of signatures, and bytes of records to make missing ones.
-const SCAN_BLOCKS_MAX: usize = 1024;
+/// The records that one filtered read examines, and what it adds to them for each lookup.
 const SCAN_BYTES_MAX: u64 = 8 * 1024 * 1024;
+const STEP_BYTES: u64 = 8 * 1024;
 
 /// A page that is being filled.
 struct Reader<'a> {
@@ -102,67 +102,48 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads only the records whose signatures may match.
+    /// Reads only the records that the subject index names, and all where it has not got to yet.
     fn read_matching(&mut self) -> Result<(), Refused> {
-        let patterns: Vec<Pattern> = self.request.filters.iter().map(|filter| Pattern::of(filter)).collect();
-        let (start, mut scanned) = (self.page.next, 0);
-        for _ in 0..SCAN_BLOCKS_MAX {
-            let from = self.page.next;
-            if from >= self.page.end || (scanned >= SCAN_BYTES_MAX && from > start) {
-                break;
-            }
-            let block = Block::of(self.topic.id, self.request.queue, from);
-            let (candidates, known_to) = self.hosted.devices.signatures.candidates(block, from, &patterns);
-            if known_to <= from {
-                if self.sign(block, known_to, &mut scanned) {
-                    continue;
+        let (queue, end, mut scanned) = ((self.topic.id, self.request.queue), self.page.end, 0);
+        let index = self.hosted.devices.indexes.for_read(queue, self.page.next..end);
+        while self.page.next < end && scanned < SCAN_BYTES_MAX {
+            let (from, max) = (self.page.next, self.messages_max());
+            let found =
+                index.as_ref().and_then(|index| index.search(&self.request.filters, from..end, max as usize));
+            let (messages, next) = match found {
+                Some((offsets, next)) => {
+                    (offsets.into_iter().flat_map(|at| self.entries(at, at + 1, 1).0).collect(), next)
                 }
+                None => self.entries(from, end, max),
+            };
+            if next <= from {
                 break;
             }
-            for candidate in candidates {
-                self.page.next = candidate;
-                if self.is_full() {
+            for (offset, entry) in messages {
+                self.page.next = offset.get();
+                if self.is_full() || scanned >= SCAN_BYTES_MAX {
                     return Ok(());
                 }
-                for (offset, entry) in self.entries(candidate, candidate + 1, 1).0 {
-                    scanned += u64::from(entry.record_bytes);
-                    self.add(offset, entry)?;
-                }
+                scanned += message_bytes(self.hosted, entry);
+                self.add(offset, entry)?;
             }
-            self.page.next = known_to;
+            self.page.next = next;
+            scanned += STEP_BYTES;
         }
         Ok(())
     }
 
-    /// Adds the signatures of a block from an offset on. Returns whether there were any.
-    fn sign(&self, block: Block, from: u64, scanned: &mut u64) -> bool {
-        let to = self.page.end.min(block.start() + BLOCK_OFFSETS);
-        let (messages, mut next) = self.entries(from.max(self.page.first), to, BLOCK_OFFSETS as u32);
-        let mut signatures = Vec::with_capacity(messages.len());
-        for (offset, entry) in messages {
-            // The page has to advance, so the limit counts only beyond its start.
-            if *scanned >= SCAN_BYTES_MAX && offset.get() > self.page.next {
-                next = offset.get();
-                break;
-            }
-            *scanned += u64::from(entry.record_bytes);
-            // Without a subject it matches every pattern, so the reader that gets to it reports why it has none.
-            let stored = read_record(self.hosted, entry).ok().flatten();
-            let subject = stored.and_then(|stored| subject_of(&self.topic.name, &stored.properties));
-            signatures.push((offset.get(), subject.as_deref().map(signature)));
-        }
-        self.hosted.devices.signatures.extend(block, from..next.min(to), &signatures);
-        next.min(to) > from
-    }
-
     fn entries(&self, from: u64, to: u64, max: u32) -> (Vec<(QueueOffset, IndexEntry)>, u64) {
-        let (topic, queue) = (self.topic.id, QueueId(self.request.queue));
-        let read = self.hosted.state.read_queue(topic, queue, QueueOffset(from), QueueOffset(to), max);
-        (read.messages, read.next.get())
+        entries(self.hosted, (self.topic.id, self.request.queue), from..to, max)
     }
 
     fn add(&mut self, offset: QueueOffset, entry: IndexEntry) -> Result<(), Refused> {
         let Some(stored) = read_record(self.hosted, entry)? else { return Ok(()) };
+        let (filters, name) = (&self.request.filters, &self.topic.name);
+        let is_unwanted = |subject: String| !filters.iter().any(|filter| subjects::matches(filter, &subject));
+        if !filters.is_empty() && subject_of(name, &stored.properties).is_some_and(is_unwanted) {
+            return Ok(());
+        }
         let Some(message) =
             device_message(&self.topic.name, &stored.properties, stored.body_encoding, &stored.body)
         else {
@@ -170,11 +151,8 @@ impl Reader<'_> {
             self.bytes += stored.body.len();
             return Ok(());
         };
-        let filters = &self.request.filters;
-        if filters.is_empty() || filters.iter().any(|filter| subjects::matches(filter, &message.subject)) {
-            self.bytes += message.bytes();
-            self.page.entries.push(entry_of(offset.get(), entry.stored_at, self.now, message));
-        }
+        self.bytes += message.bytes();
+        self.page.entries.push(entry_of(offset.get(), entry.stored_at, self.now, message));
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 //!
 //! | Loop | Steps |
 //! |---|---|
-//! | within this broker group | ends the connections of lost nodes; publishes due wills; removes what has expired |
+//! | within this broker group | ends the connections of lost nodes; publishes due wills; removes what has expired; stores the limit on sessions |
 //! | with the other broker groups | releases the leases of lost connections; closes unused shares; updates the streams |
 //! | the same, for [`backlogs`] | announces the retention that sessions need; settles closed streams |
 //!
@@ -16,12 +16,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::subjects::{DEFAULT_TOPIC, share_group};
-use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, LogIndex};
+use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, LogIndex, features};
 use ledgermq_edge::Edge;
 use ledgermq_edge::mqtt::lease_holder;
 use ledgermq_edge::request::{CallContext, Code};
 use ledgermq_proto::forward::device_request::Share;
-use ledgermq_state::{BindTopic, Command, ExpireDevices};
+use ledgermq_state::{BindTopic, Command, ExpireDevices, LimitSessions};
 use tokio::time::{Instant, sleep};
 
 use super::{Ended, HostedGroup, Request, backlogs, bindings, propose, publish, sessions};
@@ -110,6 +110,10 @@ pub async fn keep_device_sessions(hosted: Weak<HostedGroup>, edge: Edge) {
 /// Proposes at most one entry for each step, and returns how long there is nothing more to do.
 async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
     let (state, guard) = (&hosted.state, edge.guard());
+    let bytes = hosted.settings.sessions_memory_bytes;
+    if state.feature_level() >= features::SESSION_MEMORY && state.device_stats().sessions_bytes_max != bytes {
+        propose(hosted, Command::LimitSessions(LimitSessions { bytes })).await?;
+    }
     let mut owners = state.device_owners().into_iter();
     if let Some(owner) = owners.find(|owner| hosted.devices.nodes.is_lost(hosted.term(), *owner)) {
         let epochs = state.device_epochs(owner, SESSIONS_PER_ENTRY_MAX);

@@ -5,6 +5,7 @@ mod backlogs;
 mod bad_input;
 mod client;
 mod delivery;
+mod fleets;
 mod kills;
 mod other_protocols;
 

@@ -1,6 +1,6 @@
 //! Device sessions, retained messages, bindings and shares ([`ledgermq_common::devices`], ADR 0076).
 //!
-//! Only the home has these records, except the last two.
+//! Only the home has these records, except `ShareGroup` and `SessionRetention`.
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
@@ -11,6 +11,7 @@
 //! | `Share` | `s` 5, number u64 | its consumer group, and how many sessions subscribe to it |
 //! | `ShareGroup` | `s` 6, consumer group u32 | the number of the share that it was started for |
 //! | `SessionRetention` | `s` 7 | how long each bound topic keeps its messages for sessions |
+//! | `SessionLimit` | `s` 8 | the memory for sessions |
 //!
 //! Invariants:
 //! - A command of a connection changes nothing unless its epoch is that of a connected session, and its sequence
@@ -70,6 +71,7 @@ encoded_fields!(Counters { last_share, not_retained });
 alone! { Bindings: b"s\x03", Arc<Bindings>, devices.bindings }
 alone! { DeviceCounters: b"s\x04", Counters, devices.counters }
 alone! { SessionRetention: b"s\x07", BTreeMap<String, u32>, devices.retention }
+alone! { SessionLimit: b"s\x08", u64, devices.sessions.limit }
 
 /// What a command about devices did.
 #[derive(Debug, Clone, PartialEq, Eq)]

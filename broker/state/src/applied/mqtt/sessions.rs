@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{
-    NEVER_EXPIRES, NotStored, Owner, Progress, SESSIONS_BYTES_MAX, SESSIONS_MAX, SessionState, Source,
-    Subscription, Will,
+    NEVER_EXPIRES, NotStored, Owner, Progress, SESSIONS_BYTES_DEFAULT, SessionState, Source, Subscription,
+    Will,
 };
 
 use super::DeviceAnswer;
@@ -20,10 +20,12 @@ use super::retention::Readers;
 use super::subscriptions::forget_passed_options;
 use crate::applied::Applied;
 use crate::applied::apply::Effects;
-use crate::command::{ConnectDevice, DisconnectDevices, EndDeviceSession, ExpireDevices, ReportProgress};
+use crate::command::{
+    ConnectDevice, DisconnectDevices, EndDeviceSession, ExpireDevices, LimitSessions, ReportProgress,
+};
 use crate::defects::{self, Defect};
 use crate::encoded::extended_fields;
-use crate::records::{RecordKey, in_map};
+use crate::records::{Alone, RecordKey, in_map};
 
 /// Estimates of memory, beside the lengths of texts. They decide what apply accepts, so they never change.
 const SESSION_BYTES: usize = 768;
@@ -154,7 +156,7 @@ pub(super) fn subscription_bytes(subscription: &Subscription) -> usize {
         + earlier.sum::<usize>()
 }
 
-/// All but `by_epoch` is derived.
+/// All but `by_epoch` and `limit` is derived.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     pub(crate) by_epoch: BTreeMap<u64, Arc<DeviceSession>>,
@@ -165,6 +167,8 @@ pub(crate) struct Sessions {
     /// The other offline sessions, by their end.
     pub(crate) expiries: BTreeSet<(UnixMillis, u64)>,
     pub(crate) bytes: usize,
+    /// 0 until a leader has set it.
+    pub(crate) limit: u64,
     pub(crate) readers: Readers,
 }
 
@@ -181,8 +185,12 @@ impl Sessions {
         self.by_epoch.get(&epoch).filter(|session| session.is_connected)
     }
 
+    pub(crate) fn bytes_max(&self) -> u64 {
+        if self.limit == 0 { SESSIONS_BYTES_DEFAULT } else { self.limit }
+    }
+
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= SESSIONS_BYTES_MAX
+        (self.bytes + bytes) as u64 <= self.bytes_max()
     }
 
     fn insert(&mut self, session: Arc<DeviceSession>) {
@@ -240,7 +248,7 @@ impl Applied {
             ..DeviceSession::default()
         };
         let Some(old) = old else {
-            if sessions.by_epoch.len() >= SESSIONS_MAX || !sessions.has_room(session.bytes()) {
+            if !sessions.has_room(session.bytes()) {
                 return DeviceAnswer::Full;
             }
             return DeviceAnswer::Connected { session: self.put_session(session), replaced: None };
@@ -353,6 +361,12 @@ impl Applied {
             }
         }
         DeviceAnswer::Changed(self.expire_retained(max) + due.len() > 0)
+    }
+
+    pub(in crate::applied) fn limit_sessions(&mut self, command: &LimitSessions) -> DeviceAnswer {
+        self.devices.sessions.limit = command.bytes;
+        self.dirty.insert(RecordKey::SessionLimit(Alone));
+        DeviceAnswer::Changed(true)
     }
 
     pub(in crate::applied) fn mark_sessions_rolled_back(&mut self) {
