@@ -141,6 +141,14 @@ groups:
           summary: "node {{ $labels.node_id }} kept consumers that disconnected after an outage in their groups"
           description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/rocketmq-4.md"
 
+      - alert: LedgerMQMqttSessionsNearLimit
+        expr: ledgermq_mqtt_sessions_bytes / ledgermq_mqtt_sessions_limit_bytes > 0.9
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the memory for MQTT sessions is in use"
+          description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/mqtt.md"
+
       - alert: LedgerMQMqttSessionGaps
         expr: increase(ledgermq_mqtt_session_gaps_total[15m]) > 0
         labels:

@@ -449,6 +449,26 @@ tests:
               summary: "TLS handshakes between broker-2:8083 and another node fail: expired"
               description: "docs/security.md explains the reasons. The node's log identifies the other node."
 
+  - name: MQTT sessions near their limit raise an alert
+    interval: 15s
+    input_series:
+      - series: 'ledgermq_mqtt_sessions_bytes{group="group-1"}'
+        values: "90x20 95x20"
+      - series: 'ledgermq_mqtt_sessions_limit_bytes{group="group-1"}'
+        values: "100x41"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LedgerMQMqttSessionsNearLimit
+      - eval_time: 8m
+        alertname: LedgerMQMqttSessionsNearLimit
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              group: group-1
+            exp_annotations:
+              summary: "95% of the memory for MQTT sessions is in use"
+              description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/mqtt.md"
+
   - name: each loss of an MQTT client raises an alert
     interval: 15s
     input_series:

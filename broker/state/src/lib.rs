@@ -229,7 +229,7 @@ pub use retention::{CarryPlan, LogPins, Pinned, RetentionView};
 pub use retries::{FailedMessage, LeftRetries, NotSentBack};
 pub use route_changes::RouteVersion;
 pub use stats::QueueLag;
-pub use subject_index::{IndexedMessage, SubjectIndex};
+pub use subject_index::{Candidates, IndexedMessage, SubjectIndex};
 pub use transaction_questions::{OpenTransaction, TransactionQuery, TransactionState};
 
 pub use timer_questions::{PendingTimer, TimerState};

@@ -167,6 +167,7 @@ metrics! {
         gauge ledgermq_mqtt_sessions_connected(group) "MQTT sessions that have a connection."
         gauge ledgermq_mqtt_sessions_bytes(group) "Estimated memory of the MQTT sessions."
         gauge ledgermq_mqtt_sessions_limit_bytes(group) "The estimated memory beyond which new MQTT sessions are rejected."
+        gauge ledgermq_mqtt_subject_index_bytes(group) "Disk space of this replica's indexes of MQTT topic names."
         gauge ledgermq_mqtt_retained_messages(group) "Retained MQTT messages."
         gauge ledgermq_mqtt_retained_bytes(group) "Estimated memory of the retained messages."
         counter ledgermq_mqtt_not_retained_total(group)

@@ -10,6 +10,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{Bindings, DeviceMessage, FILTERS_PER_REQUEST_MAX, Stream};
 use ledgermq_common::limits::{LONG_POLLING_MS_MAX, MESSAGE_BODY_BYTES_MAX};
 use ledgermq_common::message::{BodyEncoding, MessageProperties};
+use ledgermq_common::subjects::SUBJECT_LEVELS_MAX;
 use ledgermq_proto::forward::device_reply::{Entry, Page};
 use ledgermq_proto::forward::device_request as request;
 use tokio::time::{Instant, sleep_until};
@@ -22,7 +23,7 @@ use crate::routing::leader_watch::PAUSE;
 #[derive(Debug, Clone, Default)]
 pub struct Read {
     pub from: u64,
-    /// Empty, or more than a request takes: every message.
+    /// Empty: every message. If there are more than a request takes, the page may have messages that match none.
     pub filters: Vec<String>,
     pub messages_max: u32,
     /// How long to wait at the end of the stream. A read with filters does not wait.
@@ -75,10 +76,8 @@ impl StreamMessage {
 impl Devices {
     /// Reads up to about 1 MiB of a stream.
     pub async fn read(&self, stream: &Stream, read: Read) -> Result<StreamPage, Refused> {
-        let Read { from, mut filters, messages_max, wait } = read;
-        if filters.len() > FILTERS_PER_REQUEST_MAX {
-            filters.clear();
-        }
+        let Read { from, filters, messages_max, wait } = read;
+        let filters = widened(filters, FILTERS_PER_REQUEST_MAX);
         let longest =
             if filters.is_empty() { Duration::from_millis(LONG_POLLING_MS_MAX) } else { Duration::ZERO };
         let (wait, began) = (wait.min(longest), Instant::now());
@@ -141,6 +140,24 @@ impl Devices {
     }
 }
 
+/// At most `max` filters that match all that these match, by ending them with `#` as late as possible. None if even
+/// their first levels are too many.
+fn widened(mut filters: Vec<String>, max: usize) -> Vec<String> {
+    for levels in (1..SUBJECT_LEVELS_MAX).rev() {
+        if filters.len() <= max {
+            break;
+        }
+        for filter in &mut filters {
+            if let Some((at, _)) = filter.match_indices('/').nth(levels - 1) {
+                filter.replace_range(at.., "/#");
+            }
+        }
+        filters.sort_unstable();
+        filters.dedup();
+    }
+    if filters.len() <= max { filters } else { Vec::new() }
+}
+
 /// A stored message of `topic` as devices see it; `None` if none can receive it.
 pub fn device_message(
     topic: &str,
@@ -156,4 +173,16 @@ pub fn device_message(
 /// under the one name.
 pub fn decompressed(body: &[u8]) -> Option<Bytes> {
     ledgermq_common::body::inflate(body, MESSAGE_BODY_BYTES_MAX).ok().map(Bytes::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_filters_are_widened_no_more_than_necessary() {
+        let widened =
+            |max| widened(["a/b/1", "a/b/2/+", "a/c/1", "$d"].map(str::to_owned).to_vec(), max).join(" ");
+        assert_eq!([4, 3, 2, 1].map(widened), ["a/b/1 a/b/2/+ a/c/1 $d", "$d a/b/# a/c/#", "$d a/#", ""]);
+    }
 }

@@ -19,8 +19,13 @@ const FAMILIES: [(&Metric, Value); 7] = [
 ];
 
 pub fn expose(groups: impl Iterator<Item = std::sync::Arc<HostedGroup>>, out: &mut Exposition) {
+    let groups = Vec::from_iter(groups);
+    let mut family = out.family(metrics::ledgermq_mqtt_subject_index_bytes);
+    for (hosted, bytes) in groups.iter().filter_map(|hosted| Some((hosted, hosted.subject_index_bytes()?))) {
+        family.sample(&[hosted.name().as_str()], bytes);
+    }
     let homes: Vec<_> =
-        groups.filter(|hosted| hosted.leads() && hosted.state().bindings().version > 0).collect();
+        groups.iter().filter(|hosted| hosted.leads() && hosted.state().bindings().version > 0).collect();
     for (metric, value) in FAMILIES {
         let mut family = out.family(metric);
         for hosted in &homes {

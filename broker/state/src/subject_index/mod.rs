@@ -17,6 +17,7 @@ mod postings;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -37,6 +38,8 @@ use crate::runs::{RunFile as _, SortedRun, Source, merge, runs_to_merge, write_s
 const UNFINISHED: &str = "new";
 /// An intersection of terms that has not agreed on an offset by then returns the one that it has reached.
 const INTERSECTION_STEPS_MAX: usize = 256;
+/// A search ends with the first offset that it finds after this many lookups.
+const LOOKUPS_MAX: usize = 16 * 1024;
 
 /// A message for the index.
 #[derive(Debug)]
@@ -44,6 +47,17 @@ pub struct IndexedMessage {
     pub offset: u64,
     /// `None` if it is illegal or could not be read.
     pub subject: Option<String>,
+}
+
+/// The result of a search.
+#[derive(Debug)]
+pub struct Candidates {
+    /// Those that may match, in order.
+    pub offsets: Vec<u64>,
+    /// Where the search continues.
+    pub next: u64,
+    /// The work that it took.
+    pub lookups: usize,
 }
 
 #[derive(Debug)]
@@ -131,6 +145,7 @@ impl SubjectIndex {
                     end = name.end;
                     continue;
                 }
+                Some((_, Err(error))) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
                 Some((_, Err(error))) => {
                     let file = path.display();
                     tracing::error!(target: LOG_TARGET, %file, %error, "a subject index is damaged; rebuilding it");
@@ -154,29 +169,39 @@ impl SubjectIndex {
         self.damage.reason().is_some()
     }
 
+    /// The size of its runs.
+    pub fn bytes(&self) -> u64 {
+        self.parts.read().runs.iter().map(|run| run.postings.image().len() as u64).sum()
+    }
+
     /// The number of postings in memory.
     pub fn tail_len(&self) -> usize {
         self.parts.read().tail.len()
     }
 
-    /// Up to `max` offsets that may match one of the filters, in order, and the offset at which the search continues.
-    /// `None` if the index cannot tell for the first offset, so that the caller has to read the records.
-    pub fn search(&self, filters: &[String], within: Range<u64>, max: usize) -> Option<(Vec<u64>, u64)> {
+    /// Up to `max` offsets that may match one of the filters. `None` if the index cannot tell for the first offset, so
+    /// that the caller has to read the records.
+    pub fn search(&self, filters: &[String], within: Range<u64>, max: usize) -> Option<Candidates> {
         let mut alternatives = Vec::from_iter(filters.iter().flat_map(|filter| alternatives_of(filter)));
         alternatives.push(vec![UNKNOWN]);
         let parts = self.parts.read();
         if !parts.covered.contains(&within.start) || alternatives.iter().any(Vec::is_empty) {
             return None;
         }
-        let end = within.end.min(parts.covered.end);
-        let first_from =
-            |terms: &[u32], from| parts.intersect(terms, from).filter(|at| *at < end).unwrap_or(end);
+        let (end, lookups) = (within.end.min(parts.covered.end), Cell::new(0));
+        let first_from = |terms: &[u32], from| {
+            parts.intersect(terms, from, &lookups).filter(|at| *at < end).unwrap_or(end)
+        };
         let mut heads = Vec::from_iter(alternatives.iter().map(|terms| first_from(terms, within.start)));
         let mut found = Vec::new();
         loop {
             let next = heads.iter().copied().min().unwrap_or(end);
-            if next == end || found.len() == max {
-                return (!self.is_damaged()).then_some((found, next));
+            if next == end || found.len() == max || (lookups.get() > LOOKUPS_MAX && !found.is_empty()) {
+                return (!self.is_damaged()).then_some(Candidates {
+                    offsets: found,
+                    next,
+                    lookups: lookups.get(),
+                });
             }
             found.push(next);
             for (head, terms) in heads.iter_mut().zip(&alternatives).filter(|(head, _)| **head == next) {
@@ -271,9 +296,10 @@ impl Parts {
     }
 
     /// An offset from `from` on, before which none has all the terms.
-    fn intersect(&self, terms: &[u32], mut from: u64) -> Option<u64> {
+    fn intersect(&self, terms: &[u32], mut from: u64, lookups: &Cell<usize>) -> Option<u64> {
         let mut agreeing = 0;
         for term in terms.iter().cycle().take(INTERSECTION_STEPS_MAX) {
+            lookups.set(lookups.get() + 1);
             let next = self.seek(*term, from)?;
             (agreeing, from) = (if next == from { agreeing + 1 } else { 1 }, next);
             if agreeing == terms.len() {

@@ -20,8 +20,8 @@ fn append(index: &SubjectIndex, subjects: impl IntoIterator<Item = Option<String
 fn search_all(index: &SubjectIndex, filters: &[String], mut from: u64, max: usize) -> Option<Vec<u64>> {
     let mut all = Vec::new();
     while from < index.covered().end {
-        let (found, next) = index.search(filters, from..u64::MAX, max)?;
-        all.extend(found);
+        let Candidates { offsets, next, .. } = index.search(filters, from..u64::MAX, max)?;
+        all.extend(offsets);
         from = next;
     }
     Some(all)
@@ -118,6 +118,17 @@ fn a_run_that_is_damaged_while_open_gives_no_result_and_is_not_merged() {
     });
     assert!(flushed.is_err() && index.is_damaged());
     assert_eq!(search_all(&index, &["site/3/4/state".to_owned()], 0, 99), None);
+}
+
+#[test]
+fn a_search_for_terms_that_are_common_and_never_meet_is_bounded() {
+    let (index, _) = SubjectIndex::open(None, 0, anchor).expect("memory");
+    append(
+        &index,
+        ["a/b/x", "a/y/c"].into_iter().cycle().take(4 * LOOKUPS_MAX).map(|it| Some(it.to_owned())),
+    );
+    let found = index.search(&["+/b/c".to_owned()], 0..u64::MAX, 1_024).expect("a result");
+    assert!(found.next > 0 && found.lookups < 2 * LOOKUPS_MAX, "{found:?}");
 }
 
 #[test]

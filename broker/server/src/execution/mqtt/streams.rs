@@ -15,7 +15,7 @@ use ledgermq_edge::mqtt::{decompressed, device_message, wire};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::forward::device_reply::{Entry, Page};
 use ledgermq_proto::forward::device_request::{Read, ReadRetained};
-use ledgermq_state::{IndexEntry, TopicId, TopicView};
+use ledgermq_state::{Candidates, IndexEntry, TopicId, TopicView};
 use tokio::time::Instant;
 
 use super::indexing::entries;
@@ -28,9 +28,10 @@ use crate::execution::topic_config::check_receive;
 const PAGE_BYTES: usize = 1024 * 1024;
 const PAGE_MESSAGES_MAX: u32 = 1024;
 const RETAINED_PER_PAGE_MAX: usize = 256;
-/// The records that one filtered read examines, and what it adds to them for each lookup.
+/// The records that one filtered read examines, and what it counts for each step and each lookup in the index.
 const SCAN_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const STEP_BYTES: u64 = 8 * 1024;
+const LOOKUP_BYTES: u64 = 128;
 
 /// A page that is being filled.
 struct Reader<'a> {
@@ -110,8 +111,10 @@ impl Reader<'_> {
             let (from, max) = (self.page.next, self.messages_max());
             let found =
                 index.as_ref().and_then(|index| index.search(&self.request.filters, from..end, max as usize));
+            let mut spent = STEP_BYTES;
             let (messages, next) = match found {
-                Some((offsets, next)) => {
+                Some(Candidates { offsets, next, lookups }) => {
+                    spent += lookups as u64 * LOOKUP_BYTES;
                     (offsets.into_iter().flat_map(|at| self.entries(at, at + 1, 1).0).collect(), next)
                 }
                 None => self.entries(from, end, max),
@@ -128,7 +131,7 @@ impl Reader<'_> {
                 self.add(offset, entry)?;
             }
             self.page.next = next;
-            scanned += STEP_BYTES;
+            scanned += spent;
         }
         Ok(())
     }

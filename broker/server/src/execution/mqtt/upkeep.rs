@@ -113,6 +113,7 @@ async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
     let bytes = hosted.settings.sessions_memory_bytes;
     if state.feature_level() >= features::SESSION_MEMORY && state.device_stats().sessions_bytes_max != bytes {
         propose(hosted, Command::LimitSessions(LimitSessions { bytes })).await?;
+        tracing::info!(bytes, "this leader's mqtt.sessions_memory_bytes is now the limit on sessions");
     }
     let mut owners = state.device_owners().into_iter();
     if let Some(owner) = owners.find(|owner| hosted.devices.nodes.is_lost(hosted.term(), *owner)) {

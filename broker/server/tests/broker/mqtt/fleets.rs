@@ -57,8 +57,8 @@ fn sessions_get_their_messages_from_the_index_of_a_new_leader_and_from_one_that_
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_ready();
     resume(&cluster.nodes[follower], "second");
-    // A node that replays its log may reject the run before it reads it, because the queue is still too short.
     for node in &cluster.nodes {
+        eventually("the report", || (metric(node, "ledgermq_derived_damage_total", "") == 1).then_some(()));
         let is_whole = |run: PathBuf| {
             let bytes = std::fs::read(run).ok()?;
             (crc32c::crc32c(&bytes[24..]).to_le_bytes() == bytes[16..20]).then_some(())
