@@ -37,6 +37,9 @@ pub struct ConsumeSpec {
 pub struct ConsumeReport {
     /// Received and acknowledged.
     pub messages: u64,
+    /// The same, including the time before and after the measurement.
+    #[serde(skip)]
+    pub messages_in_all: u64,
     pub failed_acks: u64,
     pub seconds: f64,
     pub messages_per_second: f64,
@@ -48,6 +51,7 @@ pub struct ConsumeReport {
 /// Shared by all tasks, so that the histograms stay in the processor's cache.
 struct Tally {
     acked: u64,
+    acked_in_all: u64,
     failed_acks: u64,
     receives: LatencyRecorder,
     acks: LatencyRecorder,
@@ -61,7 +65,7 @@ pub async fn run(
     let counting = Arc::new(AtomicBool::new(false));
     let stop = Arc::new(AtomicBool::new(false));
     let (receives, acks) = (LatencyRecorder::new()?, LatencyRecorder::new()?);
-    let tally = Arc::new(Mutex::new(Tally { acked: 0, failed_acks: 0, receives, acks }));
+    let tally = Arc::new(Mutex::new(Tally { acked: 0, acked_in_all: 0, failed_acks: 0, receives, acks }));
     let mut tasks = JoinSet::new();
     let mut consumers = Vec::new();
     for _ in 0..spec.consumers {
@@ -85,11 +89,12 @@ pub async fn run(
                     };
                     let received = Instant::now();
                     let results = consumer.ack_many(&messages).await;
+                    let good = results.iter().filter(|result| result.is_ok()).count();
+                    let mut tally = tally.lock();
+                    tally.acked_in_all += good as u64;
                     if !counting.load(Ordering::Relaxed) {
                         continue;
                     }
-                    let good = results.iter().filter(|result| result.is_ok()).count();
-                    let mut tally = tally.lock();
                     tally.receives.record(received - begun);
                     tally.acks.record(received.elapsed());
                     tally.acked += good as u64;
@@ -117,6 +122,7 @@ pub async fn run(
     let tally = tally.lock();
     Ok(ConsumeReport {
         messages: tally.acked,
+        messages_in_all: tally.acked_in_all,
         failed_acks: tally.failed_acks,
         seconds,
         messages_per_second: tally.acked as f64 / seconds,

@@ -5,13 +5,15 @@
 //! in sequence at the bytes this row wrote to three logs on it, and how many its processors could serve at
 //! the time the servers took for one. The load generator's own share is in neither.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use comfy_table::{Table, presets};
 use ledgermq_bench::Latency;
+use ledgermq_bench::consume::{self, ConsumeSpec};
 use ledgermq_bench::cost::{Cost, CostSample};
 use ledgermq_bench::drain::{self, BUCKETS, BacklogSpec, DrainReport, DrainSpec};
 use ledgermq_bench::firing::{self, FiringSpec};
@@ -23,7 +25,8 @@ use ledgermq_proto::rocketmq::MessageType;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::own_cluster::{ClusterArgs, OwnCluster, on_own_cluster};
+use super::own_cluster::{ClusterArgs, OwnCluster, on_cluster_of, on_own_cluster};
+use super::rounds::{BASELINE, OWN, alternating, binaries, figure, median, ratio};
 use super::{create, disk_as_json, disk_in_words};
 use crate::commands::time_args::seconds;
 use crate::output;
@@ -73,6 +76,12 @@ pub struct KindsArgs {
     /// Run only these benchmarks: transactions, order, delivery, filters, timers. May be repeated.
     #[arg(long, value_name = "ROWS")]
     only: Vec<Rows>,
+    /// Also measure the brokers of another `ledgermq` binary, with the load generator of this one.
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
+    /// Number of rounds for each binary. The table shows the medians [default: 3 with --baseline, otherwise 1].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
     /// Print JSON instead of text.
     #[arg(long)]
     json: bool,
@@ -87,11 +96,31 @@ enum Rows {
     Timers,
 }
 
-struct Bench {
-    arguments: KindsArgs,
+struct Bench<'a> {
+    arguments: &'a KindsArgs,
     own: OwnCluster,
-    rows: Vec<Value>,
+    rows: Vec<Row>,
     table: Table,
+}
+
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    per_second: f64,
+    #[serde(skip)]
+    latency: Option<Latency>,
+    seen: String,
+    result: Value,
+    each: Each,
+}
+
+/// One binary in one round. All turns have the same rows.
+#[derive(Serialize)]
+struct Turn {
+    binary: &'static str,
+    round: u32,
+    disk: Value,
+    rows: Vec<Row>,
 }
 
 /// What one unit of a row cost the servers, and what the machine allows at that.
@@ -117,17 +146,74 @@ struct Begun {
 }
 
 pub async fn run(arguments: KindsArgs) -> anyhow::Result<ExitCode> {
-    let cluster = arguments.cluster.clone();
-    let bench = on_own_cluster(&cluster, |own| measure(own, arguments)).await?;
-    if bench.arguments.json {
-        output::line(json!({ "disk": disk_as_json(&bench.own.disk), "rows": bench.rows }))?;
+    let binaries = binaries(arguments.baseline.as_deref())?;
+    let rounds = arguments.rounds.unwrap_or(if arguments.baseline.is_some() { 3 } else { 1 });
+    if rounds == 1 && binaries.len() == 1 {
+        let bench = on_own_cluster(&arguments.cluster, |own| measure(own, &arguments)).await?;
+        if arguments.json {
+            output::line(json!({ "disk": disk_as_json(&bench.own.disk), "rows": bench.rows }))?;
+        } else {
+            output::line(format_args!("{}\n\n{}", disk_in_words(&bench.own.disk), bench.table))?;
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut turns = Vec::new();
+    for (round, (name, binary)) in alternating(&binaries, rounds) {
+        output::note(format_args!("round {round} of {rounds}: {name}"));
+        let bench = on_cluster_of(binary, false, &arguments.cluster, |own| measure(own, &arguments)).await?;
+        turns.push(Turn { binary: name, round, disk: disk_as_json(&bench.own.disk), rows: bench.rows });
+    }
+    if arguments.json {
+        output::line(json!({ "turns": turns }))?;
     } else {
-        output::line(format_args!("{}\n\n{}", disk_in_words(&bench.own.disk), bench.table))?;
+        output::line(medians(&turns))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(own: OwnCluster, arguments: KindsArgs) -> anyhow::Result<Bench> {
+fn medians(turns: &[Turn]) -> Table {
+    let mut table = Table::new();
+    let header = [
+        "ROW",
+        "BINARY",
+        "PER SECOND",
+        "P50",
+        "P99",
+        "SERVER CPU-S PER MILLION",
+        "CPU ÷ BASELINE",
+        "RATE ÷ BASELINE",
+    ];
+    let has_baseline = turns.iter().any(|turn| turn.binary == BASELINE);
+    table
+        .load_preset(presets::NOTHING)
+        .set_header(&header[..header.len() - if has_baseline { 0 } else { 2 }]);
+    for (index, first) in turns.iter().take(1).flat_map(|turn| turn.rows.iter().enumerate()) {
+        let rounds = |binary: &str, of: fn(&Row) -> Option<f64>| -> Vec<(u32, f64)> {
+            let turns = turns.iter().filter(|turn| turn.binary == binary);
+            turns.filter_map(|turn| Some((turn.round, of(turn.rows.get(index)?)?))).collect()
+        };
+        let rate: fn(&Row) -> Option<f64> = |row| Some(row.per_second);
+        let cpu: fn(&Row) -> Option<f64> = |row| row.each.server_cost.cpu_seconds_per_million;
+        for binary in [OWN].into_iter().chain(has_baseline.then_some(BASELINE)) {
+            let middle = |of| median(rounds(binary, of).into_iter().map(|(_, value)| value));
+            let mut row = vec![
+                if binary == OWN { first.name.clone() } else { String::new() },
+                binary.to_owned(),
+                figure(middle(rate), 0),
+                time(middle(|row| Some(row.latency?.p50_us))),
+                time(middle(|row| Some(row.latency?.p99_us))),
+                figure(middle(cpu), 1),
+            ];
+            if binary == OWN && has_baseline {
+                row.extend([cpu, rate].map(|of| ratio(&rounds(OWN, of), &rounds(BASELINE, of))));
+            }
+            table.add_row(row);
+        }
+    }
+    table
+}
+
+async fn measure(own: OwnCluster, arguments: &KindsArgs) -> anyhow::Result<Bench<'_>> {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header([
         "ROW",
@@ -155,13 +241,16 @@ async fn measure(own: OwnCluster, arguments: KindsArgs) -> anyhow::Result<Bench>
             bench.filters(&every).await.context("filter benchmark")?;
         }
     }
+    if bench.wants(Rows::Delivery) {
+        bench.beside_producers().await.context("benchmark of consumers beside producers")?;
+    }
     if bench.wants(Rows::Timers) {
         bench.timers().await.context("timer benchmark")?;
     }
     Ok(bench)
 }
 
-impl Bench {
+impl Bench<'_> {
     fn wants(&self, rows: Rows) -> bool {
         self.arguments.only.is_empty() || self.arguments.only.contains(&rows)
     }
@@ -211,7 +300,8 @@ impl Bench {
             number(each.cpu_allows_per_second),
             seen.to_owned(),
         ]);
-        self.rows.push(json!({ "name": name, "seen": seen, "result": result, "each": each }));
+        let (name, seen, latency) = (name.to_owned(), seen.to_owned(), latency.copied());
+        self.rows.push(Row { name, per_second, latency, seen, result, each: *each });
     }
 
     async fn topic(&self, name: &str, message_type: MessageType) -> anyhow::Result<Client> {
@@ -254,7 +344,16 @@ impl Bench {
             Unit::Transaction => ("bench-transactions", MessageType::Transaction),
         };
         self.topic(topic, message_type).await?;
-        let spec = TransactionsSpec {
+        let spec = self.send_spec(topic, unit, producers, in_flight);
+        transactions::run(&TransactionsSpec { duration: WARM_UP, ..spec.clone() }).await?;
+        let begun = self.begin().await?;
+        let sent = transactions::run(&spec).await?;
+        let each = self.each(&begun, sent.units).await?;
+        Ok((sent, each))
+    }
+
+    fn send_spec(&self, topic: &str, unit: Unit, producers: usize, in_flight: usize) -> TransactionsSpec {
+        TransactionsSpec {
             endpoint: self.own.endpoint.clone(),
             options: ClientOptions::default(),
             topic: topic.to_owned(),
@@ -263,12 +362,7 @@ impl Bench {
             producers,
             in_flight,
             duration: Duration::from_secs(self.arguments.duration),
-        };
-        transactions::run(&TransactionsSpec { duration: WARM_UP, ..spec.clone() }).await?;
-        let begun = self.begin().await?;
-        let sent = transactions::run(&spec).await?;
-        let each = self.each(&begun, sent.units).await?;
-        Ok((sent, each))
+        }
     }
 
     async fn order(&mut self) -> anyhow::Result<()> {
@@ -372,6 +466,41 @@ impl Bench {
         Ok(each)
     }
 
+    /// What consumers get while producers saturate the cluster. Its cost is divided among sends and deliveries.
+    async fn beside_producers(&mut self) -> anyhow::Result<()> {
+        let (topic, group) = ("bench-beside", "bench-beside-readers");
+        self.topic(topic, MessageType::Normal).await?;
+        let producers = self.send_spec(topic, Unit::Message, PRODUCERS, IN_FLIGHT);
+        let consumers = ConsumeSpec {
+            endpoint: self.own.endpoint.clone(),
+            options: ClientOptions::default(),
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+            consumers: CONSUMERS,
+            in_flight: ONE_BY_ONE_IN_FLIGHT,
+            batch: 1,
+            warm_up: Duration::ZERO,
+            duration: producers.duration,
+        };
+        let begun = self.begin().await?;
+        let (sent, received) =
+            tokio::try_join!(transactions::run(&producers), consume::run(&consumers, || {}, || {}))?;
+        let each = self.each(&begun, sent.units + received.messages_in_all).await?;
+        ensure!(received.messages_in_all <= sent.units, "more messages were received than sent");
+        // The messages that the consumers left must all be there.
+        let messages = sent.units - received.messages_in_all;
+        if messages > 0 {
+            let (topic, group) = (topic.to_owned(), group.to_owned());
+            drain::run(&DrainSpec { topic, group, messages, ..self.drain_spec("*", BY_32_IN_FLIGHT, 32) })
+                .await?;
+        }
+        let name = "received and acknowledged one by one beside producers";
+        let seen = format!("{:.0} sent per second; the costs are per send or delivery", sent.per_second);
+        let result = json!({ "sent": sent, "received": received });
+        self.row(name, received.messages_per_second, Some(&received.receive_latency), &each, &seen, result);
+        Ok(())
+    }
+
     async fn filters(&mut self, every: &Each) -> anyhow::Result<()> {
         let backlog = self.arguments.backlog;
         let passes = [
@@ -430,4 +559,36 @@ impl Bench {
 
 fn time(us: f64) -> String {
     if us >= 10_000.0 { format!("{:.0} ms", us / 1e3) } else { format!("{us:.0} µs") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn turn(binary: &'static str, round: u32, cpu: f64) -> Turn {
+        let none = CostSample::default();
+        let server_cost = Cost { cpu_seconds_per_million: Some(cpu), ..none.until(&none, 1) };
+        let each = Each {
+            units: 1,
+            log_bytes_each: 0.0,
+            server_cost,
+            disk_allows_per_second: None,
+            cpu_allows_per_second: None,
+        };
+        let latency = Some(Latency { p50_us: 1.0, p99_us: 2.0, p999_us: 3.0, max_us: 4.0 });
+        let (name, seen) = ("sends".to_owned(), String::new());
+        let rows = vec![Row { name, per_second: 1200.0 / cpu, latency, seen, result: Value::Null, each }];
+        Turn { binary, round, disk: Value::Null, rows }
+    }
+
+    #[test]
+    fn a_row_has_the_medians_of_both_binaries_and_the_ratios_of_their_rounds() {
+        let rounds = [(1, 10.0, 20.0), (2, 30.0, 40.0), (3, 60.0, 100.0)];
+        let turns = rounds.map(|(round, own, other)| [turn(OWN, round, own), turn(BASELINE, round, other)]);
+        let text = medians(turns.as_flattened()).to_string();
+        let lines: Vec<String> =
+            text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")).collect();
+        let own = "sends LedgerMQ 40 1 µs 2 µs 30.0 0.60 (0.50 to 0.75) 1.67 (1.33 to 2.00)";
+        assert_eq!(lines[1..], [own, "Baseline 30 1 µs 2 µs 40.0"]);
+    }
 }

@@ -10,6 +10,7 @@ mod mqtt_fleet;
 mod own_cluster;
 mod peers;
 mod recovery;
+mod rounds;
 mod snapshots;
 mod stream;
 mod topics;
