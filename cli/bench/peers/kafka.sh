@@ -8,6 +8,7 @@ lib=$TOOLS/kafka-$version
 java=(java -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$lib/*")
 tool() { "${java[@]}" -XX:TieredStopAtLevel=1 -XX:+UseSerialGC "$@"; }
 topics() { tool org.apache.kafka.tools.TopicCommand --bootstrap-server "127.0.0.1:$((PORT + 10))" "$@"; }
+leader() { topics --describe --topic "$1" | sed -n 's/.*Leader: \([123]\).*/\1/p' | grep .; }
 
 case $1 in
 prepare)
@@ -52,8 +53,12 @@ topic)
   topics --create --if-not-exists --topic bench --partitions 1 --replication-factor 3
   topics --create --if-not-exists --topic bench-partitioned --partitions 6 --replication-factor 3
   ;;
+path)
+  topics --create --if-not-exists --topic bench-path --partitions 1 --replication-factor 3 >&2
+  leader bench-path
+  ;;
 leader)
-  topics --describe --topic bench | sed -n 's/.*Leader: \([123]\).*/\1/p' | grep .
+  leader bench
   ;;
 producer-performance) # BOOTSTRAP SIZE BATCH_BYTES RECORDS
   exec "${java[@]}" -Xmx512m -XX:+UseSerialGC org.apache.kafka.tools.ProducerPerformance --bootstrap-server "$2" \

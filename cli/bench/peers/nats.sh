@@ -16,6 +16,7 @@ request() {
   done
   return 1
 }
+leader() { request "$1" '' | sed -n 's/.*"leader":"n\([123]\)".*/\1/p' | grep .; }
 
 version=2.15.3
 bin=$TOOLS/nats-$version
@@ -48,7 +49,21 @@ topic)
   request STREAM.CREATE.bench '{"name":"bench","subjects":["bench"],"storage":"file","num_replicas":3}' |
     grep -v '"error"'
   ;;
+path) # PREFETCH
+  request STREAM.CREATE.bench-path '{"name":"bench-path","subjects":["bench-path"],"storage":"file","num_replicas":3}' |
+    grep -v '"error"' >&2
+  consumer='"durable_name":"readers","deliver_subject":"delivered.bench-path","ack_policy":"all","max_ack_pending":'$2
+  request CONSUMER.CREATE.bench-path.readers '{"stream_name":"bench-path","config":{'"$consumer"'}}' |
+    grep -v '"error"' >&2
+  # A consumer elects its own leader. On the node of the stream's leader, its messages need no further hop.
+  node=$(leader STREAM.INFO.bench-path)
+  if [ "$(leader CONSUMER.INFO.bench-path.readers)" != "$node" ]; then
+    request CONSUMER.LEADER.STEPDOWN.bench-path.readers '{"placement":{"preferred":"n'"$node"'"}}' >&2
+    exit 1
+  fi
+  echo "$node"
+  ;;
 leader)
-  request STREAM.INFO.bench '' | sed -n 's/.*"leader":"n\([123]\)".*/\1/p' | grep .
+  leader STREAM.INFO.bench
   ;;
 esac

@@ -21,6 +21,11 @@ PATH=$prefix/bin:$PATH
 export HOME=$DIR ERL_EPMD_PORT=$PORT ERL_EPMD_ADDRESS=127.0.0.1 RABBITMQ_CONF_ENV_FILE=/dev/null LC_ALL=C.UTF-8
 export RABBITMQ_CTL_ERL_ARGS='-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}'
 control() { "$bin/rabbitmqctl" --quiet --node n1@localhost "$@"; }
+queue() {
+  control eval 'rabbit_amqqueue:declare({resource, <<"/">>, queue, <<"'"$1"'">>}, true, false,
+    [{<<"x-queue-type">>, longstr, <<"quorum">>}], none, <<"bench">>).'
+}
+leader() { control list_queues name leader | sed -n "s/^$1\tn\([123]\)@.*/\1/p" | grep .; }
 
 case "$*" in
 'node 0')
@@ -51,10 +56,13 @@ mqtt)
   ;;
 topic)
   control await_online_nodes 3
-  control eval 'rabbit_amqqueue:declare({resource, <<"/">>, queue, <<"bench">>}, true, false,
-    [{<<"x-queue-type">>, longstr, <<"quorum">>}], none, <<"bench">>).'
+  queue bench
+  ;;
+path*)
+  queue bench-path >&2
+  leader bench-path
   ;;
 leader)
-  control list_queues leader | sed -n 's/^n\([123]\)@.*/\1/p' | grep .
+  leader bench
   ;;
 esac

@@ -6,6 +6,7 @@
 //! | [`producer_performance`] | the same, as Kafka's own tool reports it |
 //! | [`consume`] | receives with acknowledgement per second |
 //! | [`end_to_end`] | from the start of a send to the arrival at a waiting consumer |
+//! | [`whole_path`] | sends, receives and confirmed acknowledgements together, of any broker |
 //! | [`delayed`] | how late delayed messages come while many wait, and how fast many fire |
 //! | [`firing`] | how late timers fire when very many come due at a steady rate |
 //! | [`transactions`] | transactions or messages per second, all of them counted |
@@ -45,7 +46,10 @@ pub mod reads;
 mod remoting;
 pub mod steady;
 pub mod stream;
+mod subscriber;
 pub mod table;
 pub mod transactions;
+pub mod whole_path;
+mod wire;
 
 pub use latency::{Latency, LatencyRecorder};

@@ -85,9 +85,10 @@ impl Sender {
                 publisher: Publisher::connect(Grpc::default(), endpoint, topic, body).await?,
                 batch,
             },
-            Protocol::Amqp => {
-                Self::Other { publisher: Publisher::connect(Amqp, endpoint, topic, body).await?, batch }
-            }
+            Protocol::Amqp => Self::Other {
+                publisher: Publisher::connect(Amqp::default(), endpoint, topic, body).await?,
+                batch,
+            },
             Protocol::Kafka => Self::Other {
                 publisher: Publisher::connect(Kafka::default(), endpoint, topic, body).await?,
                 batch,

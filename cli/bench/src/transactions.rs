@@ -107,6 +107,6 @@ pub async fn run(spec: &TransactionsSpec) -> anyhow::Result<TransactionsReport> 
 }
 
 /// Nobody is asked in a run that leaves nothing open; should one be, it is to be committed.
-fn commit_all(_: &ReceivedHalf) -> Outcome {
+pub(crate) fn commit_all(_: &ReceivedHalf) -> Outcome {
     Outcome::Commit
 }

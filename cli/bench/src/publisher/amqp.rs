@@ -9,18 +9,16 @@
 //! | … | payload; of a method its class, its number and its arguments |
 //! | 1 | 0xCE |
 
-use std::ops::RangeInclusive;
-
 use anyhow::bail;
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::{Dialect, Event};
 
-const HEAD_BYTES: usize = 7;
+pub(crate) const HEAD_BYTES: usize = 7;
 const FRAME_BYTES_MAX: u32 = 128 * 1024;
-const METHOD: u8 = 1;
+pub(crate) const METHOD: u8 = 1;
 const CONTENT_HEADER: u8 = 2;
-const BODY: u8 = 3;
+pub(crate) const BODY: u8 = 3;
 
 const CONNECTION_START: &[u8] = &[0, 10, 0, 10];
 const CONNECTION_START_OK: &[u8] = &[0, 10, 0, 11];
@@ -34,10 +32,14 @@ const CHANNEL_OPEN_OK: &[u8] = &[0, 20, 0, 11];
 const CHANNEL_CLOSE: &[u8] = &[0, 20, 0, 40];
 const PUBLISH: &[u8] = &[0, 60, 0, 40];
 const RETURN: &[u8] = &[0, 60, 0, 50];
-const ACK: &[u8] = &[0, 60, 0, 80];
+pub(crate) const ACK: &[u8] = &[0, 60, 0, 80];
 const NACK: &[u8] = &[0, 60, 0, 120];
 const CONFIRM_SELECT: &[u8] = &[0, 85, 0, 10];
 const CONFIRM_SELECT_OK: &[u8] = &[0, 85, 0, 11];
+const TX_SELECT: &[u8] = &[0, 90, 0, 10];
+const TX_SELECT_OK: &[u8] = &[0, 90, 0, 11];
+pub(crate) const TX_COMMIT: &[u8] = &[0, 90, 0, 20];
+const TX_COMMIT_OK: &[u8] = &[0, 90, 0, 21];
 
 /// No client properties, the mechanism, user and password, the locale.
 const GUEST: &[u8] = b"\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US";
@@ -46,19 +48,33 @@ const MANDATORY: &[u8] = &[1];
 /// Of all properties only the delivery mode, which is 2.
 const PERSISTENT: &[u8] = &[0x10, 0, 2];
 
-pub(crate) struct Amqp;
+#[derive(Default)]
+pub(crate) struct Amqp {
+    /// The confirmed commits of a channel that has transactions instead of publisher confirms.
+    commits: Option<u64>,
+}
+
+impl Amqp {
+    /// Each message is a transaction.
+    pub(crate) fn transactional() -> Self {
+        Self { commits: Some(0) }
+    }
+}
 
 impl Dialect for Amqp {
     fn greet(&self, out: &mut BytesMut) {
         out.put_slice(b"AMQP\0\0\x09\x01");
     }
 
-    fn publish(&mut self, numbers: RangeInclusive<u64>, topic: &str, body: &[u8], out: &mut BytesMut) {
-        for _ in numbers {
+    fn publish(&mut self, _: u64, topic: &str, bodies: &[&Bytes], out: &mut BytesMut) {
+        for body in bodies {
             frame(out, METHOD, 1, &[PUBLISH, &[0, 0, 0, topic.len() as u8], topic.as_bytes(), MANDATORY]);
             frame(out, CONTENT_HEADER, 1, &[&[0, 60, 0, 0], &(body.len() as u64).to_be_bytes(), PERSISTENT]);
             for piece in body.chunks(FRAME_BYTES_MAX as usize - HEAD_BYTES - 1) {
                 frame(out, BODY, 1, &[piece]);
+            }
+            if self.commits.is_some() {
+                frame(out, METHOD, 1, &[TX_COMMIT]);
             }
         }
     }
@@ -85,8 +101,13 @@ impl Dialect for Amqp {
                 frame(out, METHOD, 0, &[CONNECTION_OPEN, b"\x01/\0\0"]);
             }
             CONNECTION_OPEN_OK => frame(out, METHOD, 1, &[CHANNEL_OPEN, &[0]]),
+            CHANNEL_OPEN_OK if self.commits.is_some() => frame(out, METHOD, 1, &[TX_SELECT]),
             CHANNEL_OPEN_OK => frame(out, METHOD, 1, &[CONFIRM_SELECT, &[0]]),
-            CONFIRM_SELECT_OK => return Ok(Some(Event::Ready)),
+            CONFIRM_SELECT_OK | TX_SELECT_OK => return Ok(Some(Event::Ready)),
+            TX_COMMIT_OK => {
+                let number = *self.commits.insert(self.commits.unwrap_or(0) + 1);
+                return Ok(Some(Event::Confirmed { numbers: number..=number, is_stored: true }));
+            }
             ACK | NACK => {
                 let last = arguments.try_get_u64()?;
                 let covers_earlier = arguments.try_get_u8()? & 1 == 1;
@@ -100,7 +121,7 @@ impl Dialect for Amqp {
     }
 }
 
-fn frame(out: &mut BytesMut, kind: u8, channel: u16, payload: &[&[u8]]) {
+pub(crate) fn frame(out: &mut BytesMut, kind: u8, channel: u16, payload: &[&[u8]]) {
     out.put_u8(kind);
     out.put_u16(channel);
     out.put_u32(payload.iter().map(|part| part.len() as u32).sum());

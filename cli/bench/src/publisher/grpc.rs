@@ -3,7 +3,6 @@
 //! It sends the headers and fields that the Rust SDK sends, but it has no retries, hedging or timers. On a machine
 //! that the load generator shares with the brokers, those take as much CPU time as the three brokers do.
 
-use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, bail};
@@ -76,7 +75,7 @@ impl Dialect for Grpc {
         self.send_window_bytes >= PUBLISHED_BYTES_MAX
     }
 
-    fn publish(&mut self, numbers: RangeInclusive<u64>, topic: &str, body: &[u8], out: &mut BytesMut) {
+    fn publish(&mut self, first: u64, topic: &str, bodies: &[&Bytes], out: &mut BytesMut) {
         let born = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(SystemClock.now().get());
         let message = wire::Message {
             topic: Some(wire::Resource { name: topic.to_owned(), ..wire::Resource::default() }),
@@ -87,11 +86,11 @@ impl Dialect for Grpc {
                 born_host: "bench".to_owned(),
                 ..wire::SystemProperties::default()
             }),
-            body: Bytes::copy_from_slice(body),
             ..wire::Message::default()
         };
         let (mut request, mut encoded) = (wire::SendMessageRequest { messages: vec![message] }, Vec::new());
-        for number in numbers {
+        for (number, body) in (first..).zip(bodies) {
+            request.messages[0].body = Bytes::clone(body);
             if let Some(system) = &mut request.messages[0].system_properties {
                 system.message_id = format!("01{:016X}{number:016X}", self.nonce);
             }

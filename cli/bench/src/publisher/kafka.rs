@@ -7,21 +7,21 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use anyhow::Context as _;
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use ledgermq_common::clock::{Clock as _, SystemClock};
-use ledgermq_records::{BatchBuilder, Codec};
+use ledgermq_records::{Batch, BatchBuilder, Codec};
 
 use super::{ANSWER_WITHIN, Dialect, Event};
 
 /// Api key and version.
-const PRODUCE: [i16; 2] = [0, 7];
+pub(crate) const PRODUCE: [i16; 2] = [0, 7];
 const API_VERSIONS: [i16; 2] = [18, 0];
 const ACKS_ALL: i16 = -1;
 const NULL_STRING: i16 = -1;
 /// The default of Kafka's Java producer.
 const REQUESTS_IN_FLIGHT_MAX: usize = 5;
 const BATCH_BODY_BYTES_MAX: usize = 256 * 1024;
-const RECORD_OVERHEAD_BYTES: usize = 16;
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Kafka {
@@ -46,32 +46,15 @@ impl Dialect for Kafka {
         self.in_flight.len() < REQUESTS_IN_FLIGHT_MAX
     }
 
-    fn publish(&mut self, numbers: RangeInclusive<u64>, topic: &str, body: &[u8], out: &mut BytesMut) {
-        let per_batch = (BATCH_BODY_BYTES_MAX / body.len().max(1)).max(1);
-        let now = i64::try_from(SystemClock.now().get()).unwrap_or(i64::MAX);
-        for first in numbers.clone().step_by(per_batch) {
-            let count = per_batch.min((numbers.end() - first + 1) as usize);
-            let mut batch = BatchBuilder::with_capacity(count * (body.len() + RECORD_OVERHEAD_BYTES));
-            for (delta, number) in (0..count as u32).zip(first..) {
-                let key = self.keys.map(|keys| crate::table::key_of_message(number, keys));
-                batch.push(delta, now, key.as_deref().map(str::as_bytes), Some(body), std::iter::empty());
-            }
-            let batch = batch.finish(Codec::None).0.into_bytes();
-            request(out, PRODUCE, |out| {
-                // No transactional id.
-                out.put_i16(NULL_STRING);
-                out.put_i16(ACKS_ALL);
-                out.put_u32(ANSWER_WITHIN.as_millis() as u32);
-                // One topic, with the one partition 0.
-                out.put_u32(1);
-                out.put_u16(topic.len() as u16);
-                out.put_slice(topic.as_bytes());
-                out.put_u32(1);
-                out.put_u32(0);
-                out.put_u32(batch.len() as u32);
-                out.put_slice(&batch);
-            });
-            self.in_flight.push_back(first..=first + count as u64 - 1);
+    fn publish(&mut self, first: u64, topic: &str, bodies: &[&Bytes], out: &mut BytesMut) {
+        let body_bytes = bodies.first().map_or(0, |body| body.len());
+        let per_batch = (BATCH_BODY_BYTES_MAX / body_bytes.max(1)).max(1);
+        for (first, bodies) in (first..).step_by(per_batch).zip(bodies.chunks(per_batch)) {
+            let key =
+                |delta| self.keys.map(|keys| crate::table::key_of_message(first + u64::from(delta), keys));
+            let batch = batch_of(bodies, key);
+            request(out, PRODUCE, |out| put_produce(out, None, topic, &batch));
+            self.in_flight.push_back(first..=first + bodies.len() as u64 - 1);
         }
     }
 
@@ -92,7 +75,42 @@ impl Dialect for Kafka {
     }
 }
 
-fn request(out: &mut BytesMut, [key, version]: [i16; 2], put_body: impl FnOnce(&mut BytesMut)) {
+pub(crate) fn batch_of(bodies: &[&Bytes], key: impl Fn(u32) -> Option<String>) -> Batch {
+    let now = i64::try_from(SystemClock.now().get()).unwrap_or(i64::MAX);
+    let mut batch =
+        BatchBuilder::with_capacity(bodies.iter().map(|body| body.len() + RECORD_OVERHEAD_BYTES).sum());
+    for (delta, body) in (0..).zip(bodies) {
+        batch.push(delta, now, key(delta).as_deref().map(str::as_bytes), Some(body), std::iter::empty());
+    }
+    batch.finish(Codec::None).0
+}
+
+pub(crate) fn put_produce(out: &mut BytesMut, transactional_id: Option<&str>, topic: &str, batch: &Batch) {
+    match transactional_id {
+        Some(id) => put_string(out, id),
+        None => out.put_i16(NULL_STRING),
+    }
+    out.put_i16(ACKS_ALL);
+    out.put_u32(ANSWER_WITHIN.as_millis() as u32);
+    put_partition(out, topic);
+    out.put_u32(batch.bytes().len() as u32);
+    out.put_slice(batch.bytes());
+}
+
+/// One topic, with the one partition 0.
+pub(crate) fn put_partition(out: &mut BytesMut, topic: &str) {
+    out.put_u32(1);
+    put_string(out, topic);
+    out.put_u32(1);
+    out.put_u32(0);
+}
+
+pub(crate) fn put_string(out: &mut BytesMut, text: &str) {
+    out.put_u16(text.len() as u16);
+    out.put_slice(text.as_bytes());
+}
+
+pub(crate) fn request(out: &mut BytesMut, [key, version]: [i16; 2], put_body: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_u32(0);
     out.put_i16(key);

@@ -1,9 +1,9 @@
 //! Publishes to brokers with as little work for each message as their protocols allow: what is measured is the
 //! server. Each message has a number, from 1, by which the broker confirms it.
 
-mod amqp;
+pub(crate) mod amqp;
 mod grpc;
-mod kafka;
+pub(crate) mod kafka;
 mod nats;
 
 use std::collections::BTreeMap;
@@ -31,7 +31,8 @@ pub(crate) trait Dialect: Send + 'static {
     fn has_room(&self) -> bool {
         true
     }
-    fn publish(&mut self, numbers: RangeInclusive<u64>, topic: &str, body: &[u8], out: &mut BytesMut);
+    /// The messages have consecutive numbers from `first`.
+    fn publish(&mut self, first: u64, topic: &str, bodies: &[&Bytes], out: &mut BytesMut);
     /// Takes the next thing that the broker said, and replies where it must. `None`: it is not all there.
     fn read(&mut self, input: &mut BytesMut, out: &mut BytesMut) -> anyhow::Result<Option<Event>>;
 }
@@ -50,9 +51,12 @@ pub(crate) enum Event {
 /// Told whether a message was stored; dropped if the connection ends first.
 type Confirmation = oneshot::Sender<bool>;
 
+/// A message that waits to be published. Without a body of its own, it has that of the connection.
+type Queued = (Option<Bytes>, Confirmation);
+
 /// One connection, which ends with the last clone.
 #[derive(Clone)]
-pub(crate) struct Publisher(mpsc::UnboundedSender<Confirmation>);
+pub(crate) struct Publisher(mpsc::UnboundedSender<Queued>);
 
 impl Publisher {
     pub async fn connect(
@@ -76,10 +80,18 @@ impl Publisher {
 
     /// The messages leave together, and each is confirmed.
     pub async fn send(&self, messages: usize) -> anyhow::Result<()> {
-        let mut confirmations = Vec::with_capacity(messages);
-        for _ in 0..messages {
+        self.send_all(std::iter::repeat_n(None, messages)).await
+    }
+
+    pub async fn send_body(&self, body: Bytes) -> anyhow::Result<()> {
+        self.send_all(std::iter::once(Some(body))).await
+    }
+
+    async fn send_all(&self, bodies: impl ExactSizeIterator<Item = Option<Bytes>>) -> anyhow::Result<()> {
+        let mut confirmations = Vec::with_capacity(bodies.len());
+        for body in bodies {
             let (confirmation, confirmed) = oneshot::channel();
-            self.0.send(confirmation).ok().context("the connection has ended")?;
+            self.0.send((body, confirmation)).ok().context("the connection has ended")?;
             confirmations.push(confirmed);
         }
         let all = async {
@@ -96,8 +108,8 @@ async fn drive(
     mut dialect: impl Dialect,
     mut stream: TcpStream,
     topic: &str,
-    body: &[u8],
-    mut sends: mpsc::UnboundedReceiver<Confirmation>,
+    body: &Bytes,
+    mut sends: mpsc::UnboundedReceiver<Queued>,
 ) -> anyhow::Result<()> {
     let (mut reader, mut writer) = stream.split();
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
@@ -126,10 +138,11 @@ async fn drive(
             }
         }
         if is_ready && !new.is_empty() && dialect.has_room() {
-            let numbers = published + 1..=published + new.len() as u64;
-            published = *numbers.end();
-            dialect.publish(numbers.clone(), topic, body, &mut out);
-            waiting.extend(numbers.zip(new.drain(..)));
+            let first = published + 1;
+            published += new.len() as u64;
+            let bodies: Vec<&Bytes> = new.iter().map(|(own, _)| own.as_ref().unwrap_or(body)).collect();
+            dialect.publish(first, topic, &bodies, &mut out);
+            waiting.extend((first..).zip(new.drain(..).map(|(_, confirmation)| confirmation)));
         }
     }
 }
@@ -159,9 +172,12 @@ mod tests {
             [1, 0, 1, 0, 0, 0, 13, 0, 60, 0, method, 0, 0, 0, 0, 0, 0, 0, number, multiple, 0xce]
         };
         let said = [frame(80, 7, 1), frame(120, 8, 0)].concat();
-        assert_eq!(events_byte_by_byte(Amqp, &said), [confirmed(0..=7, true), confirmed(8..=8, false)]);
+        assert_eq!(
+            events_byte_by_byte(Amqp::default(), &said),
+            [confirmed(0..=7, true), confirmed(8..=8, false)]
+        );
         let mut kafka = Kafka::default();
-        kafka.publish(1..=3, "t", &[0; 128 * 1024], &mut BytesMut::new());
+        kafka.publish(1, "t", &[&Bytes::from(vec![0; 128 * 1024]); 3], &mut BytesMut::new());
         let response =
             |error| [0, 0, 0, 21, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 1, 0, 0, 0, 0, 0, error];
         let said = [response(0), response(6)].concat();

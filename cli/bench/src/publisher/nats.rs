@@ -1,10 +1,9 @@
 //! NATS JetStream: a message is published with a subject to reply to, whose last part is its number.
 
 use std::fmt::Write as _;
-use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, bail};
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::{Dialect, Event};
 
@@ -24,8 +23,8 @@ impl Dialect for Nats {
         let _ = write!(out, "CONNECT {{\"verbose\":false}}\r\nSUB {}.* 1\r\nPING\r\n", self.inbox);
     }
 
-    fn publish(&mut self, numbers: RangeInclusive<u64>, topic: &str, body: &[u8], out: &mut BytesMut) {
-        for number in numbers {
+    fn publish(&mut self, first: u64, topic: &str, bodies: &[&Bytes], out: &mut BytesMut) {
+        for (number, body) in (first..).zip(bodies) {
             let _ = write!(out, "PUB {topic} {}.{number} {}\r\n", self.inbox, body.len());
             out.extend_from_slice(body);
             out.extend_from_slice(b"\r\n");

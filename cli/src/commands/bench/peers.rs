@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::ChildProcess;
 
 const PORTS_PER_NODE: u16 = 10;
+/// The node that serves gRPC in front of RocketMQ's brokers.
+const PROXY: u16 = 4;
 const READY_WITHIN: Duration = Duration::from_secs(180);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
@@ -46,7 +48,7 @@ pub struct Peer {
     script: &'static str,
 }
 
-const NATS: Peer = Peer {
+pub const NATS: Peer = Peer {
     name: "NATS JetStream",
     promise: IN_MEMORY,
     protocol: Protocol::Nats,
@@ -66,18 +68,20 @@ pub const KAFKA: Peer = Peer {
     script: include_str!("../../../bench/peers/kafka.sh"),
 };
 
+pub const ROCKETMQ: Peer = Peer {
+    name: "RocketMQ DLedger",
+    promise: IN_MEMORY,
+    protocol: Protocol::Remoting,
+    is_on_jvm: true,
+    sync_setting: None,
+    first_node: 0,
+    script: include_str!("../../../bench/peers/rocketmq.sh"),
+};
+
 impl PeerName {
     pub fn peer(self) -> Option<Peer> {
         Some(match self {
-            Self::Rocketmq => Peer {
-                name: "RocketMQ DLedger",
-                promise: IN_MEMORY,
-                protocol: Protocol::Remoting,
-                is_on_jvm: true,
-                sync_setting: None,
-                first_node: 0,
-                script: include_str!("../../../bench/peers/rocketmq.sh"),
-            },
+            Self::Rocketmq => ROCKETMQ,
             Self::Rabbitmq => Peer {
                 name: "RabbitMQ quorum queue",
                 promise: ON_DISK,
@@ -115,7 +119,7 @@ pub struct PeerCluster {
 
 impl PeerCluster {
     pub fn new(peer: Peer, dir: &Path, tools: &Path) -> anyhow::Result<Self> {
-        let ports = 4 * PORTS_PER_NODE;
+        let ports = (PROXY + 1) * PORTS_PER_NODE;
         let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         let first_port =
             (15_000..19_000).step_by(ports.into()).find(|&first| (first..first + ports).all(is_free));
@@ -138,15 +142,7 @@ impl PeerCluster {
     /// Returns when the topic is there.
     pub async fn start(&mut self) -> anyhow::Result<()> {
         for node in self.peer.first_node..=3 {
-            let arguments = ["-c", self.peer.script, "peer", "node", &node.to_string()].map(OsString::from);
-            let process = ChildProcess::start(
-                Path::new("bash"),
-                &arguments,
-                &self.environment(),
-                None,
-                &self.log(node),
-            )?;
-            self.nodes.insert(node, process);
+            self.start_node(node)?;
             // A Kafka node opens its port only once there is a quorum. RabbitMQ's nodes must join one at a time.
             if self.peer.protocol != Protocol::Kafka {
                 self.wait_for_port(node).await?;
@@ -155,7 +151,42 @@ impl PeerCluster {
         for node in self.peer.first_node..=3 {
             self.wait_for_port(node).await?;
         }
-        self.ask_until_answered("topic").await.map(drop)
+        self.ask_until_answered(&["topic"]).await.map(drop)
+    }
+
+    /// Creates the topic of the whole path and its consumer group, and returns the endpoint for their clients.
+    pub async fn open_path(&mut self, prefetch: usize) -> anyhow::Result<String> {
+        let said = self.ask_until_answered(&["path", &prefetch.to_string()]).await?;
+        let node = said.parse().with_context(|| format!("cannot parse the reported node {said:?}"))?;
+        if node == PROXY {
+            self.start_proxy().await?;
+        }
+        Ok(self.address(node))
+    }
+
+    /// The proxy exits if one of its first requests times out, as happens on a busy machine.
+    async fn start_proxy(&mut self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + READY_WITHIN;
+        loop {
+            self.start_node(PROXY)?;
+            match self.wait_for_port(PROXY).await {
+                Err(_) if Instant::now() < deadline => self.close_path()?,
+                opened => return opened,
+            }
+        }
+    }
+
+    /// Stops what only the whole path needs.
+    pub fn close_path(&mut self) -> anyhow::Result<()> {
+        self.nodes.remove(&PROXY).map_or(Ok(()), |mut proxy| proxy.kill())
+    }
+
+    fn start_node(&mut self, node: u16) -> anyhow::Result<()> {
+        let arguments = ["-c", self.peer.script, "peer", "node", &node.to_string()].map(OsString::from);
+        let process =
+            ChildProcess::start(Path::new("bash"), &arguments, &self.environment(), None, &self.log(node))?;
+        self.nodes.insert(node, process);
+        Ok(())
     }
 
     async fn wait_for_port(&mut self, node: u16) -> anyhow::Result<()> {
@@ -175,7 +206,7 @@ impl PeerCluster {
     }
 
     pub async fn leader(&self) -> anyhow::Result<u16> {
-        let said = self.ask_until_answered("leader").await?;
+        let said = self.ask_until_answered(&["leader"]).await?;
         said.parse().with_context(|| format!("cannot parse the reported leader {said:?}"))
     }
 
@@ -217,14 +248,15 @@ impl PeerCluster {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    async fn ask_until_answered(&self, command: &str) -> anyhow::Result<String> {
+    async fn ask_until_answered(&self, command: &[&str]) -> anyhow::Result<String> {
         let deadline = Instant::now() + READY_WITHIN;
         loop {
-            match self.ask(&[command]).await {
+            match self.ask(command).await {
                 Err(_) if Instant::now() < deadline => sleep(ASK_AGAIN_AFTER).await,
                 answer => {
-                    return answer
-                        .with_context(|| format!("{command} did not succeed within {READY_WITHIN:?}"));
+                    return answer.with_context(|| {
+                        format!("{} did not succeed within {READY_WITHIN:?}", command.join(" "))
+                    });
                 }
             }
         }

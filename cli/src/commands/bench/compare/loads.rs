@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::super::peers::PeerCluster;
 use super::Results;
+use super::path::PathPlan;
 
 /// The scripts of the other brokers create the same topics.
 pub const TOPIC: &str = "bench";
@@ -20,7 +21,7 @@ pub const PARTITIONED_TOPIC: &str = "bench-partitioned";
 pub const PARTITIONS: u32 = 6;
 pub const FAILOVER: &str = "leader killed";
 const IDLE: &str = "idle";
-const WARM_UP: Duration = Duration::from_secs(1);
+pub const WARM_UP: Duration = Duration::from_secs(1);
 /// `batch.size` of Kafka's Java producer.
 const DEFAULT_BATCH_BYTES: usize = 16 * 1024;
 const LARGE_BATCH_BYTES: usize = 256 * 1024;
@@ -98,20 +99,23 @@ pub struct Plan {
     duration: Duration,
     /// Runs `ProducerPerformance`. It has no nodes.
     pub kafka_tools: Option<PeerCluster>,
+    pub path: PathPlan,
 }
 
 impl Plan {
-    pub fn new(only: &[String], duration: Duration) -> anyhow::Result<Self> {
-        let names: Vec<&str> = LOADS.iter().map(|load| load.name).chain([IDLE, FAILOVER]).collect();
+    pub fn new(only: &[String], duration: Duration, mut path: PathPlan) -> anyhow::Result<Self> {
+        let names: Vec<&str> =
+            LOADS.iter().map(|load| load.name).chain(path.names()).chain([IDLE, FAILOVER]).collect();
         for text in only {
             let is_known = names.iter().any(|name| name.contains(text));
             ensure!(is_known, "--only {text:?} matches no workload; they are:\n  {}", names.join("\n  "));
         }
-        Ok(Self { only: only.to_vec(), duration, kafka_tools: None })
+        path.retain(|name| is_selected(only, name));
+        Ok(Self { only: only.to_vec(), duration, kafka_tools: None, path })
     }
 
     pub fn wants(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|text| name.contains(text))
+        is_selected(&self.only, name)
     }
 
     pub fn needs_kafka_tools(&self) -> bool {
@@ -120,6 +124,7 @@ impl Plan {
             .any(|load| matches!(load.kind, Kind::ProducerPerformance { .. }) && self.wants(load.name))
     }
 
+    /// Apart from the whole path.
     pub fn has_work_for(&self, protocol: Protocol) -> bool {
         self.wants(IDLE) || self.wants(FAILOVER) || self.loads(protocol).next().is_some()
     }
@@ -164,9 +169,10 @@ impl Plan {
         Ok(())
     }
 
-    /// Everything but the failover.
+    /// Everything but the whole path and the failover.
     pub(super) async fn measure(&self, target: &Target<'_>) -> anyhow::Result<Results> {
-        let mut results = Results { idle_cpu_percent: None, loads: Vec::new(), failover: None };
+        let mut results =
+            Results { idle_cpu_percent: None, loads: Vec::new(), whole_path: Vec::new(), failover: None };
         if self.wants(IDLE) {
             let start = CostSample::take(target.pids, None)?;
             tokio::time::sleep(self.duration).await;
@@ -218,6 +224,10 @@ impl Plan {
                 .map(|bytes| bytes / 1e6 / load.size_bytes as f64),
         })
     }
+}
+
+fn is_selected(only: &[String], name: &str) -> bool {
+    only.is_empty() || only.iter().any(|text| name.contains(text))
 }
 
 fn consumers_of(producers: &ProduceSpec) -> ConsumeSpec {

@@ -8,8 +8,11 @@
 //! | cannot be installed | left out, with what to install |
 //! | does not start, or stops answering | its files are kept, the others go on, and the exit code is 1 |
 //! | rejects sends | they are counted beside the rate, and are no part of it |
+//! | loses a message of the whole path | the same as if it stopped answering |
 
+mod chart;
 mod loads;
+mod path;
 mod report;
 
 use std::path::{Path, PathBuf};
@@ -20,6 +23,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 use ledgermq_bench::failover::{self, FailoverReport};
 use ledgermq_bench::produce::Protocol;
+use ledgermq_bench::whole_path::PREFETCH;
 use ledgermq_client::{Client, ClientOptions};
 use ledgermq_proto::admin::CreateTopicRequest;
 use ledgermq_proto::rocketmq::MessageType;
@@ -27,8 +31,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::loads::{FAILOVER, Measured, ONE, PARTITIONED_TOPIC, PARTITIONS, Plan, TOPIC, Target};
+use self::path::{PathArgs, PathMeasured, PathPlan};
 use super::own_cluster::{ClusterArgs, OwnCluster, on_cluster_of, wait_for_quiet};
 use super::peers::{KAFKA, Peer, PeerCluster, PeerName};
+use super::rounds::{alternating, binaries};
 use super::{create, disk_as_json, disk_in_words};
 use crate::commands::time_args::seconds;
 use crate::output;
@@ -62,9 +68,15 @@ pub struct CompareArgs {
     #[arg(long, default_value = "5s", value_parser = seconds, value_name = "TIME")]
     duration: u64,
     /// Load before the measurements of a broker that runs on the JVM, which compiles its code meanwhile. The time is
-    /// divided among the selected workloads. On two cores, RocketMQ's rate is still rising after 80 s.
+    /// divided among the selected sends, and is spent again before the whole path. On two cores, RocketMQ's rate
+    /// is still rising after 80 s.
     #[arg(long, default_value = "40s", value_parser = seconds, value_name = "TIME")]
     jvm_warm_up: u64,
+    #[command(flatten)]
+    path: PathArgs,
+    /// Write a chart of latency against load to this file, as SVG.
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
     /// Directory that the other brokers are installed in and kept [default: ~/.cache/ledgermq/peers].
     #[arg(long, value_name = "DIR")]
     peers_dir: Option<PathBuf>,
@@ -108,11 +120,19 @@ struct Turn {
 struct Results {
     idle_cpu_percent: Option<f64>,
     loads: Vec<Measured>,
+    whole_path: Vec<PathMeasured>,
     failover: Option<FailoverReport>,
 }
 
 pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
-    let mut plan = Plan::new(&arguments.only, Duration::from_secs(arguments.duration))?;
+    let [duration, jvm_warm_up] = [arguments.duration, arguments.jvm_warm_up].map(Duration::from_secs);
+    let mut plan =
+        Plan::new(&arguments.only, duration, PathPlan::new(&arguments.path, duration, jvm_warm_up))?;
+    if let Some(file) = &arguments.chart {
+        ensure!(!plan.path.rates().is_empty(), "--chart needs the latency workloads; add --only latency");
+        let has_parent = std::path::absolute(file)?.parent().is_some_and(Path::is_dir);
+        ensure!(has_parent, "the directory of --chart {} does not exist", file.display());
+    }
     let (scratch, tools) = (arguments.cluster.new_dir()?, arguments.tools()?);
     let mut contenders = arguments.own_contenders()?;
     // Installation may compile, so it is finished before anything is measured.
@@ -129,41 +149,51 @@ pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
             Err(error) => output::note(format_args!("skipping ProducerPerformance: {error:#}")),
         }
     }
-    contenders.retain(|contender| plan.has_work_for(contender.protocol()));
+    if contenders.iter().any(Contender::serves_java_sdk)
+        && let Err(error) = plan.path.prepare_java_sdk(scratch.path(), &tools).await
+    {
+        output::note(format_args!("skipping the RocketMQ Java SDK: {error:#}"));
+    }
+    contenders
+        .retain(|contender| plan.has_work_for(contender.protocol()) || plan.path.has_work_for(contender));
     ensure!(
         !contenders.is_empty(),
         "none of the brokers can run these workloads; change --only or --protocols"
     );
     let disk = ledgermq_bench::disk::measure(scratch.path())?;
     let (mut turns, mut exit) = (Vec::new(), ExitCode::SUCCESS);
-    let mut order: Vec<&Contender> = contenders.iter().collect();
-    for round in 1..=arguments.rounds {
-        for contender in &order {
-            output::note(format_args!("round {round} of {}: {}", arguments.rounds, contender.name));
-            let results = tokio::select! {
-                biased;
-                _ = crate::commands::asked_to_stop() => anyhow::bail!("interrupted"),
-                results = contender.turn(&arguments, &plan, &tools) => results,
-            };
-            match results {
-                Ok(results) => {
-                    let (broker, acknowledged_means) = (contender.name.clone(), contender.promise());
-                    turns.push(Turn { broker, round, acknowledged_means, results });
-                }
-                Err(error) => {
-                    output::note(format_args!("{}: {error:#}", contender.name));
-                    exit = ExitCode::FAILURE;
-                }
+    for (round, contender) in alternating(&contenders, arguments.rounds) {
+        output::note(format_args!("round {round} of {}: {}", arguments.rounds, contender.name));
+        let results = tokio::select! {
+            biased;
+            _ = crate::commands::asked_to_stop() => anyhow::bail!("interrupted"),
+            results = contender.turn(&arguments, &plan, &tools) => results,
+        };
+        match results {
+            Ok(results) => {
+                let (broker, acknowledged_means) = (contender.name.clone(), contender.promise());
+                turns.push(Turn { broker, round, acknowledged_means, results });
+            }
+            Err(error) => {
+                output::note(format_args!("{}: {error:#}", contender.name));
+                exit = ExitCode::FAILURE;
             }
         }
-        order.reverse();
     }
+    let names: Vec<&str> = contenders.iter().map(|contender| contender.name.as_str()).collect();
     if arguments.json {
         output::line(json!({ "disk": disk_as_json(&disk), "turns": turns }))?;
     } else {
-        let names: Vec<&str> = contenders.iter().map(|contender| contender.name.as_str()).collect();
-        let (rates, others) = (report::rates(&names, &turns, &disk), report::others(&names, &turns));
-        output::line(format_args!("{}\n\n{rates}\n\n{others}", disk_in_words(&disk)))?;
+        output::line(disk_in_words(&disk))?;
+        let whole_path = report::whole_path(&names, &turns, &plan.path);
+        let tables = [report::rates(&names, &turns, &disk), whole_path, report::others(&names, &turns)];
+        for table in tables.iter().filter(|table| !table.is_empty()) {
+            output::line(format_args!("\n{table}"))?;
+        }
+    }
+    if let Some(file) = &arguments.chart {
+        let svg = chart::draw(&report::curves(&names, &turns, &plan.path), &plan.path.rates())?;
+        std::fs::write(file, svg).with_context(|| format!("cannot write --chart {}", file.display()))?;
     }
     Ok(exit)
 }
@@ -180,11 +210,7 @@ impl CompareArgs {
     }
 
     fn own_contenders(&self) -> anyhow::Result<Vec<Contender>> {
-        let this = std::env::current_exe().context("cannot determine the path of the ledgermq executable")?;
-        let baseline = self.baseline.as_ref().map(|path| {
-            path.canonicalize().with_context(|| format!("cannot find --baseline {}", path.display()))
-        });
-        let binaries = [(report::OWN, Some(this)), ("Baseline", baseline.transpose()?)];
+        let binaries = binaries(self.baseline.as_deref())?;
         let mut contenders = Vec::new();
         for protocol in &self.protocols {
             let (label, protocol) = match protocol {
@@ -193,9 +219,9 @@ impl CompareArgs {
                 OwnProtocol::Remoting => ("remoting", Protocol::Remoting),
                 OwnProtocol::Kafka => ("Kafka", Protocol::Kafka),
             };
-            contenders.extend(binaries.iter().filter_map(|(name, binary)| {
-                let kind = Kind::Own { binary: binary.clone()?, protocol };
-                Some(Contender { name: format!("{name}, {label}"), kind })
+            contenders.extend(binaries.iter().map(|(name, binary)| {
+                let kind = Kind::Own { binary: binary.clone(), protocol };
+                Contender { name: format!("{name}, {label}"), kind }
             }));
         }
         Ok(contenders)
@@ -210,6 +236,14 @@ impl Contender {
         }
     }
 
+    /// LedgerMQ does so as its gRPC contender, and RocketMQ through its proxy.
+    fn serves_java_sdk(&self) -> bool {
+        match &self.kind {
+            Kind::Own { protocol, .. } => *protocol == Protocol::MinimalGrpc,
+            Kind::Peer(peer) => peer.protocol == Protocol::Remoting,
+        }
+    }
+
     fn promise(&self) -> &'static str {
         match &self.kind {
             Kind::Own { .. } => super::peers::ON_DISK,
@@ -221,20 +255,20 @@ impl Contender {
         match &self.kind {
             Kind::Own { binary, protocol } => {
                 let with_kafka = *protocol == Protocol::Kafka;
-                on_cluster_of(binary, with_kafka, &arguments.cluster, |own| own_turn(own, *protocol, plan))
-                    .await
+                on_cluster_of(binary, with_kafka, &arguments.cluster, |own| own_turn(self, own, plan)).await
             }
             Kind::Peer(peer) => {
                 let dir = arguments.cluster.new_dir()?;
                 let warm_up = Duration::from_secs(arguments.jvm_warm_up);
-                let results = peer_turn(*peer, dir.path(), tools, warm_up, plan).await;
+                let results = peer_turn(self, *peer, dir.path(), tools, warm_up, plan).await;
                 results.with_context(|| format!("its files are in {}", dir.keep().display()))
             }
         }
     }
 }
 
-async fn own_turn(own: OwnCluster, protocol: Protocol, plan: &Plan) -> anyhow::Result<Results> {
+async fn own_turn(contender: &Contender, own: OwnCluster, plan: &Plan) -> anyhow::Result<Results> {
+    let protocol = contender.protocol();
     let client = Client::connect(&own.endpoint, ClientOptions::default()).await?;
     create(&client, TOPIC, MessageType::Normal).await?;
     let partitioned = CreateTopicRequest {
@@ -248,6 +282,10 @@ async fn own_turn(own: OwnCluster, protocol: Protocol, plan: &Plan) -> anyhow::R
     let endpoints = own.endpoints_for(protocol);
     let target = Target { protocol, endpoint: &endpoints[0], pids: &own.pids, dir: &own.dir };
     let mut results = plan.measure(&target).await?;
+    if plan.path.has_work_for(contender) {
+        path::create_topics(&own.endpoint).await?;
+        results.whole_path = plan.path.measure(contender, &target).await?;
+    }
     if plan.wants(FAILOVER) {
         let spec = plan.spec(&ONE, &target);
         results.failover = Some(failover::run(&spec, &endpoints, own.leader_killer().await?).await?);
@@ -256,6 +294,7 @@ async fn own_turn(own: OwnCluster, protocol: Protocol, plan: &Plan) -> anyhow::R
 }
 
 async fn peer_turn(
+    contender: &Contender,
     peer: Peer,
     dir: &Path,
     tools: &Path,
@@ -266,11 +305,17 @@ async fn peer_turn(
     cluster.start().await?;
     let (endpoint, pids) = (cluster.endpoints(cluster.leader().await?).remove(0), cluster.pids());
     let target = Target { protocol: peer.protocol, endpoint: &endpoint, pids: &pids, dir };
-    if peer.is_on_jvm {
+    if peer.is_on_jvm && plan.has_work_for(peer.protocol) {
         plan.warm_up(&target, jvm_warm_up).await?;
         wait_for_quiet(dir).await;
     }
     let mut results = plan.measure(&target).await?;
+    if plan.path.has_work_for(contender) {
+        let (endpoint, pids) = (cluster.open_path(PREFETCH).await?, cluster.pids());
+        let target = Target { endpoint: &endpoint, pids: &pids, ..target };
+        results.whole_path = plan.path.measure(contender, &target).await?;
+        cluster.close_path()?;
+    }
     if plan.wants(FAILOVER) {
         // What it still has to write of the last load is not held against its failover.
         wait_for_quiet(dir).await;

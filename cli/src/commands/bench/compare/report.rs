@@ -1,13 +1,18 @@
 //! The tables of the comparison. A ratio is taken within each round, because the machine's speed drifts between them.
 
 use comfy_table::{Table, presets};
+use ledgermq_bench::Latency;
 use ledgermq_bench::disk::Disk;
+use ledgermq_bench::whole_path::{PathLoad, PathReport};
 
+use super::super::peers::NATS;
+use super::super::rounds::{OWN, figure, median, ratio};
 use super::Turn;
+use super::chart::Curve;
 use super::loads::{LOADS, Measured};
+use super::path::Kind::{self, Driven};
+use super::path::PathPlan;
 
-/// How the names of this binary's contenders begin.
-pub const OWN: &str = "LedgerMQ";
 const REPLICAS: f64 = 3.0;
 
 impl Measured {
@@ -52,7 +57,7 @@ pub(super) fn rates(brokers: &[&str], turns: &[Turn], disk: &Disk) -> Table {
             row.push(figure(middle(|it| Some(it.rate())), 0));
             row.extend(own.iter().map(|own| match own == broker {
                 true => String::new(),
-                false => ratio(&rounds(turns, own, load.name), &results),
+                false => ratio(&rates_of(&rounds(turns, own, load.name)), &rates_of(&results)),
             }));
             let payload = middle(|it| Some(it.produce.payload_bytes_per_second));
             let failed =
@@ -71,18 +76,92 @@ pub(super) fn rates(brokers: &[&str], turns: &[Turn], disk: &Disk) -> Table {
     table
 }
 
-/// The median and the range of the rounds that both completed.
-fn ratio(own: &[(u32, &Measured)], other: &[(u32, &Measured)]) -> String {
-    let of_round = |(round, own): &(u32, &Measured)| {
-        Some(own.rate() / other.iter().find(|(other, _)| other == round)?.1.rate())
+fn rates_of(results: &[(u32, &Measured)]) -> Vec<(u32, f64)> {
+    results.iter().map(|(round, it)| (*round, it.rate())).collect()
+}
+
+/// The reports of one broker under one load of the whole path, with their rounds.
+fn path_rounds<'a>(turns: &'a [Turn], broker: &str, load: &str) -> Vec<(u32, &'a PathReport)> {
+    let of_load = |turn: &'a Turn| {
+        Some((turn.round, &turn.results.whole_path.iter().find(|of| of.name == load)?.report))
     };
-    let ratios: Vec<f64> = own.iter().filter_map(of_round).collect();
-    let middle = figure(median(ratios.iter().copied()), 2);
-    if ratios.len() < 2 {
-        return middle;
+    turns.iter().filter(|turn| turn.broker == broker).filter_map(of_load).collect()
+}
+
+/// The medians of p50, p99 and p99.9. A round in which the broker was overloaded counts as infinitely slow.
+fn percentiles_ms(reports: &[(u32, &PathReport)]) -> [f64; 3] {
+    let percentiles: [fn(Latency) -> f64; 3] = [|of| of.p50_us, |of| of.p99_us, |of| of.p999_us];
+    percentiles.map(|us| median(reports.iter().map(|(_, it)| it.latency.map_or(f64::INFINITY, us))) / 1e3)
+}
+
+pub(super) fn whole_path(brokers: &[&str], turns: &[Turn], plan: &PathPlan) -> Table {
+    let has_run = |broker: &&str| plan.names().any(|load| !path_rounds(turns, broker, load).is_empty());
+    let brokers: Vec<&str> = brokers.iter().copied().filter(has_run).collect();
+    let own: Vec<&str> = brokers.iter().copied().filter(|name| name.starts_with(OWN)).collect();
+    let mut header = ["LOAD", "BROKER", "ACKNOWLEDGED\nPER SECOND"].map(str::to_owned).to_vec();
+    header.extend(own.iter().map(|name| format!("{name}\n÷ THIS")));
+    header.extend(["P50 ms", "P99 ms", "P99.9 ms", "SERVER CPU-S\nPER MILLION", "NOTES"].map(str::to_owned));
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header(header);
+    for (load, kind) in &plan.loads {
+        let rates = |broker: &str| -> Vec<(u32, f64)> {
+            path_rounds(turns, broker, load)
+                .iter()
+                .map(|(round, it)| (*round, it.messages_per_second))
+                .collect()
+        };
+        let mut title = load.clone();
+        for broker in &brokers {
+            let reports = path_rounds(turns, broker, load);
+            // A broker without transactions has a row with empty cells. One that has them but did not run has none.
+            let has_none = *kind == Driven(PathLoad::Transactions) && broker.starts_with(NATS.name);
+            if reports.is_empty() && !has_none {
+                continue;
+            }
+            let mut row = vec![std::mem::take(&mut title), (*broker).to_owned()];
+            if !reports.is_empty() {
+                row.push(figure(median(reports.iter().map(|(_, it)| it.messages_per_second)), 0));
+                row.extend(own.iter().map(|own| match own == broker || kind.rate().is_some() {
+                    true => String::new(),
+                    false => ratio(&rates(own), &rates(broker)),
+                }));
+                row.extend(percentiles_ms(&reports).map(|ms| figure(ms, 2)));
+                row.push(figure(median(reports.iter().filter_map(|(_, it)| it.cpu_seconds_per_million)), 1));
+                row.push(notes(&reports));
+            }
+            table.add_row(row);
+        }
     }
-    let [low, high] = [f64::min, f64::max].map(|pick| figure(ratios.iter().copied().fold(f64::NAN, pick), 2));
-    format!("{middle} ({low} to {high})")
+    table
+}
+
+fn notes(reports: &[(u32, &PathReport)]) -> String {
+    let overloaded = reports.iter().filter(|(_, it)| it.is_overloaded).count();
+    let duplicates: u64 = reports.iter().map(|(_, it)| it.duplicates).sum();
+    let failed: u64 = reports.iter().map(|(_, it)| it.failed_calls).sum();
+    let notes = [
+        (overloaded > 0).then(|| format!("overloaded in {overloaded} of {} rounds", reports.len())),
+        (duplicates > 0).then(|| format!("{duplicates} duplicates")),
+        (failed > 0).then(|| format!("{failed} failed calls")),
+    ];
+    notes.into_iter().flatten().collect::<Vec<_>>().join("; ")
+}
+
+/// Latency against load. The curve of a broker ends before the first rate that overloads it.
+pub(super) fn curves<'a>(brokers: &[&'a str], turns: &[Turn], plan: &PathPlan) -> Vec<Curve<'a>> {
+    let mut curves = Vec::new();
+    for broker in brokers {
+        let point = |(load, kind): &(String, Kind)| {
+            let reports = path_rounds(turns, broker, load);
+            Some((kind.rate()?, percentiles_ms(&reports))).filter(|_| !reports.is_empty())
+        };
+        let mut points = plan.loads.iter().filter_map(point).peekable();
+        if points.peek().is_some() {
+            let points = points.take_while(|(_, ms)| ms[0].is_finite()).collect();
+            curves.push(Curve { name: broker, is_own: broker.starts_with(OWN), points });
+        }
+    }
+    curves
 }
 
 /// The promise, the idle cost and the failovers of each broker.
@@ -104,49 +183,4 @@ pub(super) fn others(brokers: &[&str], turns: &[Turn]) -> Table {
         ]);
     }
     table
-}
-
-/// Not a number if there are no values.
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).map_or(f64::NAN, |upper| upper.midpoint(values[(values.len() - 1) / 2]))
-}
-
-fn figure(value: f64, decimals: usize) -> String {
-    if value.is_finite() { format!("{value:.decimals$}") } else { "–".to_owned() }
-}
-
-#[cfg(test)]
-mod tests {
-    use ledgermq_bench::Latency;
-    use ledgermq_bench::produce::ProduceReport;
-
-    use super::*;
-
-    fn at(messages_per_second: f64) -> Measured {
-        let latency = Latency { p50_us: 0.0, p99_us: 0.0, p999_us: 0.0, max_us: 0.0 };
-        Measured {
-            name: "load",
-            produce: ProduceReport {
-                messages: 0,
-                failed: 0,
-                seconds: 1.0,
-                messages_per_second,
-                payload_bytes_per_second: 0.0,
-                latency,
-            },
-            consume: None,
-            cpu_seconds_per_million: None,
-            written_bytes_per_payload_byte: None,
-        }
-    }
-
-    #[test]
-    fn a_ratio_pairs_the_turns_of_one_round_and_skips_a_round_that_failed() {
-        let (slow, fast, fastest) = (at(10.0), at(20.0), at(60.0));
-        let own = [(1, &fast), (2, &slow), (3, &fastest)];
-        assert_eq!(ratio(&own, &[(1, &slow), (3, &fast)]), "2.50 (2.00 to 3.00)");
-        assert_eq!(ratio(&own, &[]), "–");
-    }
 }
