@@ -12,8 +12,8 @@ use crate::publisher::kafka::{put_string, request};
 const FIND_COORDINATOR: Api = Api { name: "FindCoordinator", id: [10, 1], before_error: &[Field::Fixed(4)] };
 /// The coordinator is loading, unavailable, or not yet in office; too few replicas; the previous transaction is ending.
 const RETRIABLE: [i16; 5] = [14, 15, 16, 19, 51];
-/// A quarter of the time that the Java producer waits for its previous transaction.
-const RETRY_AFTER: Duration = Duration::from_millis(5);
+/// As long as the Java producer waits for its previous transaction. Faster retries take CPU time from the broker.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
 pub(crate) struct Api {
