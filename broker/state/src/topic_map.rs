@@ -1,4 +1,5 @@
-//! An ordered map by topic id that is cheap to clone, however many topics there are.
+//! An ordered map by topic id that is cheap to clone, however many topics there are. Device sessions and retained
+//! messages use it too, by their numbers.
 //!
 //! Entries are stored in shared chunks of [`CHUNK_TOPICS`] consecutive ids. A clone copies one pointer for each
 //! chunk, and the first change of a chunk that is still shared copies that chunk.
@@ -8,14 +9,14 @@ use std::sync::Arc;
 
 use super::names::{CatalogId, TopicId};
 
-const CHUNK_TOPICS: u32 = 256;
+const CHUNK_TOPICS: u64 = 256;
 
 /// Sorted by id, and never empty.
 type Chunk<K, V> = Vec<(K, V)>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct TopicMap<V, K = TopicId> {
-    chunks: BTreeMap<u32, Arc<Chunk<K, V>>>,
+    chunks: BTreeMap<u64, Arc<Chunk<K, V>>>,
     len: usize,
 }
 
@@ -27,22 +28,28 @@ impl<V, K> Default for TopicMap<V, K> {
 
 /// The number of a topic in a broker group, or in the catalog.
 pub(crate) trait TopicKey: Copy + Ord {
-    fn number(self) -> u32;
+    fn number(self) -> u64;
 }
 
 impl TopicKey for TopicId {
-    fn number(self) -> u32 {
-        self.get()
+    fn number(self) -> u64 {
+        self.get().into()
     }
 }
 
 impl TopicKey for CatalogId {
-    fn number(self) -> u32 {
-        self.get()
+    fn number(self) -> u64 {
+        self.get().into()
     }
 }
 
-fn chunk_number(id: &impl TopicKey) -> u32 {
+impl TopicKey for u64 {
+    fn number(self) -> u64 {
+        self
+    }
+}
+
+fn chunk_number(id: &impl TopicKey) -> u64 {
     id.number() / CHUNK_TOPICS
 }
 
@@ -120,6 +127,10 @@ impl<V: Clone, K: TopicKey> TopicMap<V, K> {
         self.iter().map(|(id, _)| id)
     }
 
+    pub(crate) fn last_key(&self) -> Option<K> {
+        Some(self.chunks.last_key_value()?.1.last()?.0)
+    }
+
     pub(crate) fn into_keys(self) -> impl Iterator<Item = K> {
         self.chunks.into_values().flat_map(|chunk| (0..chunk.len()).map(move |at| chunk[at].0))
     }
@@ -153,6 +164,7 @@ mod tests {
             }
             for (map, model) in clones.into_iter().chain([(map, model)]) {
                 prop_assert_eq!(map.len(), model.len());
+                prop_assert_eq!(map.last_key(), model.keys().next_back().copied());
                 prop_assert!(map.iter().eq(model.iter()));
                 prop_assert!(map.into_keys().eq(model.into_keys()));
             }

@@ -1,7 +1,8 @@
-//! The kinds of records that every topic may have, captured without copying them.
+//! The kinds of records that a broker group may have a million of, captured without copying them.
 //!
-//! A snapshot takes all records while the state is locked. With a million topics that would stall apply for a
-//! second, so these kinds are stored in [`TopicMap`](super::topic_map::TopicMap)s, and are read later from clones.
+//! A snapshot takes all records while the state is locked. With a million topics or sessions that would stall apply
+//! and Raft for a second, so these kinds are stored in [`TopicMap`](super::topic_map::TopicMap)s, and are read later
+//! from clones.
 
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ impl RecordKey {
                 | Self::TopicRetention(_)
                 | Self::MixedTopic(_)
                 | Self::TopicConfig(_)
+                | Self::DeviceSession(_)
+                | Self::Retained(_)
                 | Self::CatalogTopic(_)
                 | Self::TopicStamp(_)
         )
@@ -35,6 +38,8 @@ impl TopicRecords {
             Applied { topics: applied.topics.clone(), mixed: applied.mixed.clone(), ..Applied::default() };
         tables.keeping.topics = applied.keeping.topics.clone();
         tables.configs.topics = applied.configs.topics.clone();
+        tables.devices.sessions.by_epoch = applied.devices.sessions.by_epoch.clone();
+        tables.devices.retained.values = applied.devices.retained.values.clone();
         tables.catalog.topics = applied.catalog.topics.clone();
         tables.fences.stamps = applied.fences.stamps.clone();
         Self(Arc::new(tables))
@@ -56,6 +61,8 @@ impl TopicRecords {
             .chain(tables.keeping.topics.clone().into_keys().map(RecordKey::TopicRetention))
             .chain(tables.mixed.clone().into_keys().map(RecordKey::MixedTopic))
             .chain(tables.configs.topics.clone().into_keys().map(RecordKey::TopicConfig))
+            .chain(tables.devices.sessions.by_epoch.clone().into_keys().map(RecordKey::DeviceSession))
+            .chain(tables.devices.retained.values.clone().into_keys().map(RecordKey::Retained))
             .chain(tables.catalog.topics.clone().into_keys().map(RecordKey::CatalogTopic))
             .chain(tables.fences.stamps.clone().into_keys().map(RecordKey::TopicStamp));
         keys.filter_map(move |key| Some((key, tables.record(key)?)))

@@ -17,6 +17,7 @@ use crate::command::{AppendMessages, AppendedMessage, DeleteRetained, StoredMess
 use crate::encoded::encoded_fields;
 use crate::names::{BodyEncoding, TopicId};
 use crate::records::{Alone, RecordKey, in_map};
+use crate::topic_map::TopicMap;
 
 /// Estimates of memory, beside the lengths of texts. They decide what apply accepts, so they never change.
 const VALUE_BYTES: usize = 384;
@@ -49,7 +50,7 @@ impl Retained {
 /// All but `values` is derived.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedTable {
-    pub(crate) values: BTreeMap<u64, Arc<Retained>>,
+    pub(crate) values: TopicMap<Arc<Retained>, u64>,
     pub(crate) by_subject: BTreeMap<String, u64>,
     by_topic: BTreeSet<(TopicId, u64)>,
     pub(crate) expiries: BTreeSet<(UnixMillis, u64)>,
@@ -109,7 +110,7 @@ impl Applied {
         {
             return false;
         }
-        let number = known.unwrap_or_else(|| table.values.last_key_value().map_or(1, |(last, _)| last + 1));
+        let number = known.unwrap_or_else(|| table.values.last_key().map_or(1, |last| last + 1));
         self.remove_retained(number);
         self.devices.retained.insert(number, Arc::new(value));
         true

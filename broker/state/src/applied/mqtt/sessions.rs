@@ -26,6 +26,7 @@ use crate::command::{
 use crate::defects::{self, Defect};
 use crate::encoded::extended_fields;
 use crate::records::{Alone, RecordKey, in_map};
+use crate::topic_map::TopicMap;
 
 /// Estimates of memory, beside the lengths of texts. They decide what apply accepts, so they never change.
 const SESSION_BYTES: usize = 768;
@@ -159,7 +160,7 @@ pub(super) fn subscription_bytes(subscription: &Subscription) -> usize {
 /// All but `by_epoch` and `limit` is derived.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    pub(crate) by_epoch: BTreeMap<u64, Arc<DeviceSession>>,
+    pub(crate) by_epoch: TopicMap<Arc<DeviceSession>, u64>,
     pub(crate) by_client: BTreeMap<String, u64>,
     pub(crate) connected: BTreeSet<(Owner, u64)>,
     /// Offline sessions with a will, by the time at which it is due.
@@ -370,10 +371,10 @@ impl Applied {
     }
 
     pub(in crate::applied) fn mark_sessions_rolled_back(&mut self) {
-        for (epoch, session) in &mut self.devices.sessions.by_epoch {
+        for session in self.devices.sessions.by_epoch.values_mut() {
             let session = Arc::make_mut(session);
             (session.is_resumed, session.is_rolled_back) = (true, true);
-            self.dirty.insert(RecordKey::DeviceSession(*epoch));
+            self.dirty.insert(RecordKey::DeviceSession(session.epoch));
         }
     }
 
