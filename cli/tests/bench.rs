@@ -47,7 +47,7 @@ async fn every_load_of_the_whole_path_runs_over_every_protocol() {
     let plain = [PathLoad::Backlog { messages: 1500 }, PathLoad::KeepUp, PathLoad::Fixed { per_second: 200 }];
     for (topic, topic_type, protocol, endpoint, loads) in [
         ("sdk", TopicType::Normal, Protocol::Grpc, &grpc, &plain[..]),
-        ("halves", TopicType::Transaction, Protocol::Grpc, &grpc, &[PathLoad::Transactions]),
+        ("half-messages", TopicType::Transaction, Protocol::Grpc, &grpc, &[PathLoad::Transactions]),
         ("minimal", TopicType::Normal, Protocol::MinimalGrpc, &grpc, &plain),
         (
             "kafka",

@@ -1,7 +1,7 @@
 //! Receives and acknowledges with as little work for each message as the protocols allow.
 //!
 //! One loop drives every broker. It waits for one confirmation at a time, which covers all messages that arrived during
-//! the last wait, and it goes on receiving meanwhile. Each broker may have [`PREFETCH`] messages under way.
+//! the last wait, and it goes on receiving meanwhile. Each broker may have [`PREFETCH`] messages in flight.
 //!
 //! | Subscriber | Acknowledgement | Confirmation |
 //! |---|---|---|

@@ -31,7 +31,7 @@ const STEP_BYTES: u64 = 8 * 1024 * 1024;
 const FULL_TAILS: usize = 4;
 /// The largest run. The index is not written while the log needs that room.
 const MERGE_BYTES_MAX: u64 = 192 * 1024 * 1024;
-/// The index of a compacted topic is built anew when it has grown by this factor.
+/// The index of a compacted topic is rebuilt when it has grown by this factor.
 const REBUILD_FACTOR: u64 = 4;
 
 type Queue = (TopicId, u32);
@@ -84,18 +84,19 @@ impl SubjectIndexes {
     }
 }
 
-/// Runs for as long as the broker group is open, and takes at most half of a core.
+/// Runs for as long as the broker group is open. While it builds a new index, it takes at most half of a core.
 pub async fn index_subjects(hosted: Weak<HostedGroup>) {
     let mut listed: Option<Vec<Queue>> = None;
     while let Some(hosted) = hosted.upgrade() {
         let has_work = Arc::clone(&hosted.devices.indexes.has_work);
-        let (began, mut has_more) = (Instant::now(), false);
+        let (began, mut has_more, mut is_building) = (Instant::now(), false, false);
         // A state that is behind its log would reject the runs of the messages that it does not have yet.
         if !hosted.group.is_replaying() {
             let mut due = choose_queues(&hosted);
             let queues = Vec::from_iter(due.keys().copied());
             let is_changed = listed.replace(queues.clone()).as_ref() != Some(&queues);
             due.retain(|queue, slot| is_due(&hosted, *queue, slot));
+            is_building = due.values().any(|slot| slot.first_bytes.is_none());
             if is_changed || !due.is_empty() {
                 let shared = Arc::clone(&hosted);
                 let work = move || round(&shared, &queues, is_changed, due);
@@ -103,10 +104,10 @@ pub async fn index_subjects(hosted: Weak<HostedGroup>) {
             }
         }
         drop(hosted);
-        if has_more || began.elapsed() >= Duration::from_millis(1) {
-            sleep(began.elapsed()).await;
-        }
-        if !has_more {
+        if has_more {
+            // An index that has caught up once must keep up with the publishers.
+            sleep(if is_building { began.elapsed() } else { Duration::ZERO }).await;
+        } else {
             // The timeout is the normal case.
             let _ = timeout(INTERVAL, has_work.notified()).await;
         }
