@@ -45,6 +45,7 @@ use super::LOG_TARGET;
 use super::applied::lite::is_lite;
 use super::applied::window::WindowView;
 use super::applied::{Applied, Scalars};
+use super::chunked_map::ChunkedMap;
 use super::command::wire::{FieldReader, MalformedField, put_list};
 use super::consume_queue::ids::{is_ids_file_lost, read_ids_file, write_ids_file};
 use super::consume_queue::run::write_run;
@@ -58,9 +59,8 @@ use super::meta_store::{MetaStore, MetaStoreError};
 use super::names::TopicId;
 use super::records::{RecordKey, RecordValue};
 use super::runs::{Numbered, RunFile, RunSet, compact, write_sorted};
+use super::shared_records::SharedRecords;
 use super::timers::{TimerKey, TimerTail};
-use super::topic_map::TopicMap;
-use super::topic_records::TopicRecords;
 
 const HEADER_VERSION: u8 = 2;
 /// A file goes only when all its ids are old.
@@ -72,7 +72,7 @@ pub(crate) struct Cut {
     pub(crate) scalars: Scalars,
     pub(crate) records: Vec<(RecordKey, Option<RecordValue>)>,
     /// The records of all topics, if no checkpoint has them. `records` then has none of these kinds.
-    pub(crate) all_topics: Option<TopicRecords>,
+    pub(crate) all_shared: Option<SharedRecords>,
     pub(crate) tails: Vec<Arc<Tail>>,
     pub(crate) ids: WindowView,
     /// The number the first of them has in the window.
@@ -83,7 +83,7 @@ pub(crate) struct Cut {
 }
 
 /// The minimum of each queue by topic; empty for a topic where none has moved.
-pub(crate) type Minimums = TopicMap<Box<[u64]>>;
+pub(crate) type Minimums = ChunkedMap<Box<[u64]>>;
 
 impl Applied {
     /// Brings the entry of one topic in [`Applied::minimums`] up to date.
@@ -242,10 +242,10 @@ impl CheckpointFiles {
         self.damage.check()?;
         fs::File::open(&self.directory)?.sync_all()?;
 
-        let all_topics = cut.all_topics.iter().flat_map(TopicRecords::records);
+        let all_shared = cut.all_shared.iter().flat_map(SharedRecords::records);
         let mut changes = (cut.records.iter())
             .map(|(key, value)| (key.encode(), value.as_ref().map(RecordValue::encode)))
-            .chain(all_topics.map(|(key, value)| (key.encode(), Some(value.encode()))));
+            .chain(all_shared.map(|(key, value)| (key.encode(), Some(value.encode()))));
         self.store.commit(&encode_header(&cut.scalars, &manifest), &mut changes)?;
         self.manifest = manifest;
         self.delete_unnamed()?;

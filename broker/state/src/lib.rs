@@ -33,7 +33,7 @@
 //! | `machine` | [`BrokerState`] |
 //! | `questions`, `generation_questions`, `transaction_questions`, `timer_questions`, `dead_letters`, `retries`, `offsets` | what the leader asks it |
 //! | `stats` | the sizes of topics and the lag of consumer groups, for monitoring |
-//! | `topic_map`, `topic_records`, `topic_scans` | tables by topic that snapshots share, and scans that do not stall apply |
+//! | `chunked_map`, `shared_records`, `topic_scans` | large tables that snapshots share, and scans that do not stall apply |
 //! | `route_changes` | the topics whose routes changed recently, for nameservers |
 //! | `access` | users with their rules, and what administrators did |
 //! | `devices` | device sessions, retained messages, bindings and shares |
@@ -61,6 +61,7 @@ pub mod answer;
 mod applied;
 mod arriving;
 mod checkpoint;
+mod chunked_map;
 pub mod command;
 mod consume_queue;
 mod damage;
@@ -96,13 +97,12 @@ mod retries;
 mod route_changes;
 mod runs;
 mod shared_files;
+mod shared_records;
 mod snapshot;
 mod stats;
 mod subject_index;
 mod timer_questions;
 mod timers;
-mod topic_map;
-mod topic_records;
 mod topic_scans;
 mod transaction_questions;
 

@@ -52,8 +52,8 @@ use super::list_file::Output;
 use super::records::{RecordKey, RecordValue};
 use super::runs::{Entry as _, write_sorted};
 use super::shared_files::{SharedBy, SharedFiles};
+use super::shared_records::SharedRecords;
 use super::timers::{SealedTimers, Timer, TimerEntry, TimerKey};
-use super::topic_records::TopicRecords;
 pub(crate) use reading::receive;
 
 const MAGIC_WHOLE: [u8; 8] = *b"LMQSNP01";
@@ -140,7 +140,7 @@ pub(crate) struct Captured {
     pub(crate) scalars: Scalars,
     /// All records except those of `topics`.
     records: Vec<(RecordKey, RecordValue)>,
-    pub(crate) topics: TopicRecords,
+    pub(crate) topics: SharedRecords,
     pub(crate) window: WindowView,
     pub(crate) sealed: Arc<SealedParts>,
     pub(crate) timers: PendingTimers,
@@ -178,9 +178,9 @@ impl Captured {
     /// Short under the write lock: records are numbers or shared.
     pub(crate) fn of(applied: &mut Applied) -> Self {
         let sealed = applied.index.freeze();
-        let keys = applied.record_keys_where(|key| !key.is_of_topic_records());
+        let keys = applied.record_keys_where(|key| !key.is_shared());
         let records = keys.filter_map(|key| applied.record(key).map(|value| (key, value))).collect();
-        let topics = TopicRecords::of(applied);
+        let topics = SharedRecords::of(applied);
         let timers = applied.pending_timers();
         let keys = applied.keys.freeze();
         let released_below = applied.keeping.progress.released_below;

@@ -16,6 +16,7 @@ use ledgermq_common::LogIndex;
 use super::Applied;
 use super::apply::Effects;
 use crate::answer::{Answer, Refusal};
+use crate::chunked_map::ChunkedMap;
 use crate::command::{
     CatalogChange, CatalogEntry, ChangeCatalog, ConfigureTopic, CreateConfiguredTopic, CreateTopic,
 };
@@ -23,7 +24,6 @@ use crate::encoded::encoded_fields;
 use crate::machine::BrokerState;
 use crate::names::CatalogId;
 use crate::records::{Alone, RecordKey, alone, in_map};
-use crate::topic_map::TopicMap;
 
 /// For the entries that lookups add below the feature level of the directory.
 pub const CATALOG_TOPICS_MAX: usize = 2_000_000;
@@ -37,7 +37,7 @@ pub struct CatalogTopic {
 
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    pub(crate) topics: TopicMap<Arc<CatalogTopic>, CatalogId>,
+    pub(crate) topics: ChunkedMap<Arc<CatalogTopic>, CatalogId>,
     /// Derived from `topics`.
     names: BTreeMap<Box<str>, CatalogId>,
     last_id: u32,

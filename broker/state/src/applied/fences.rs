@@ -17,12 +17,12 @@ use ledgermq_common::topic_stamp::{TopicStamp, is_group_local};
 use super::Applied;
 use super::apply::Effects;
 use crate::answer::{Answer, Refusal};
+use crate::chunked_map::ChunkedMap;
 use crate::command::{ConfigureTopic, Fence, OperationStep, Subject};
 use crate::encoded::encoded_fields;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::records::{Alone, RecordKey, alone, in_map};
-use crate::topic_map::TopicMap;
 
 const SCAN_TOPICS: usize = 1_024;
 
@@ -33,7 +33,7 @@ pub(crate) struct Fences {
     operations: BTreeMap<u64, (Subject, u32)>,
     /// Derived from `operations`.
     subjects: BTreeMap<Subject, (u64, u32)>,
-    pub(crate) stamps: TopicMap<Arc<TopicStamp>>,
+    pub(crate) stamps: ChunkedMap<Arc<TopicStamp>>,
 }
 
 encoded_fields!(TopicStamp { epoch, groups });

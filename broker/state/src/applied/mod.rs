@@ -58,6 +58,7 @@ use ledgermq_common::{FeatureLevel, LogIndex, PhysicalOffset, Term};
 use ledgermq_raft_store::EntryId;
 
 use super::checkpoint::{Cut, Kept, Minimums, TimerCut};
+use super::chunked_map::ChunkedMap;
 use super::command::wire::{FieldReader, MalformedField};
 use super::command::{ConsumerGroupSettings, Roster, TopicSettings};
 use super::consume_queue::ConsumeQueueIndex;
@@ -67,9 +68,8 @@ use super::names::{AttemptHash, ConsumerGroupId, OrderKey, TopicId};
 use super::persistence::WaitingCut;
 use super::records::{Record, RecordKey, alone, in_map, kinds};
 use super::route_changes::RouteChanges;
+use super::shared_records::SharedRecords;
 use super::timers::Timers;
-use super::topic_map::TopicMap;
-use super::topic_records::TopicRecords;
 use access::Access;
 use generations::AllGenerations;
 use lite::LiteTopics;
@@ -150,7 +150,7 @@ impl Default for Scalars {
 #[derive(Debug, Default)]
 pub(crate) struct Applied {
     pub(crate) scalars: Scalars,
-    pub(crate) topics: TopicMap<Topic>,
+    pub(crate) topics: ChunkedMap<Topic>,
     pub(crate) topic_names: BTreeMap<String, TopicId>,
     pub(crate) consumer_groups: BTreeMap<ConsumerGroupId, Arc<ConsumerGroup>>,
     pub(crate) consumer_group_names: BTreeMap<String, ConsumerGroupId>,
@@ -182,7 +182,7 @@ pub(crate) struct Applied {
     pub(crate) quotas: quotas::StoredQuotas,
     pub(crate) roster: Roster,
     /// Topics that take messages of several types.
-    pub(crate) mixed: TopicMap<()>,
+    pub(crate) mixed: ChunkedMap<()>,
     pub(crate) configs: topic_config::Configs,
     pub(crate) catalog: catalog::Catalog,
     pub(crate) directory: directory::Directory,
@@ -198,8 +198,8 @@ pub(crate) struct Applied {
     pub(crate) auto_created: BTreeSet<ConsumerGroupId>,
     /// Records changed since the last checkpoint began.
     pub(crate) dirty: HashSet<RecordKey>,
-    /// No checkpoint has the [`TopicRecords`], whatever `dirty` says.
-    pub(crate) all_topics_dirty: bool,
+    /// No checkpoint has the [`SharedRecords`], whatever `dirty` says.
+    pub(crate) all_shared_dirty: bool,
     /// As they were at the last cut. Derived from `topics`.
     pub(crate) minimums: Minimums,
     pub(crate) route_changes: RouteChanges,
@@ -235,9 +235,9 @@ impl Applied {
                 self.refresh_minimums(id);
             }
         }
-        let all_topics = std::mem::take(&mut self.all_topics_dirty).then(|| TopicRecords::of(self));
-        if all_topics.is_some() {
-            keys.retain(|key| !key.is_of_topic_records());
+        let all_shared = std::mem::take(&mut self.all_shared_dirty).then(|| SharedRecords::of(self));
+        if all_shared.is_some() {
+            keys.retain(|key| !key.is_shared());
         }
         let records = keys.into_iter().map(|key| (key, self.record(key))).collect();
         let first_id = self.first_new_id;
@@ -247,7 +247,7 @@ impl Applied {
         Cut {
             scalars: self.scalars,
             records,
-            all_topics,
+            all_shared,
             tails: self.index.freeze().tails.clone(),
             ids,
             first_id,
@@ -273,15 +273,15 @@ impl Applied {
         let behind = std::mem::take(&mut self.waiting);
         for cut in std::iter::once(cut).chain(behind.iter().map(WaitingCut::cut)) {
             self.dirty.extend(cut.records.iter().map(|(key, _)| *key));
-            self.all_topics_dirty |= cut.all_topics.is_some();
+            self.all_shared_dirty |= cut.all_shared.is_some();
             self.first_new_id = self.first_new_id.min(cut.first_id);
         }
     }
 
     /// No checkpoint knows anything of this state.
     pub(crate) fn mark_all_dirty(&mut self) {
-        self.dirty = self.record_keys_where(|key| !key.is_of_topic_records()).collect();
-        self.all_topics_dirty = true;
+        self.dirty = self.record_keys_where(|key| !key.is_shared()).collect();
+        self.all_shared_dirty = true;
         self.first_new_id = 0;
     }
 

@@ -37,6 +37,7 @@ use super::relocation::Relocation;
 use super::retries::{self, WaitingRetry};
 use super::seals::PendingSeal;
 use crate::answer::{Answer, Refusal};
+use crate::chunked_map::ChunkedMap;
 use crate::command::{
     CarriedRecord, CarryRecords, ExpireMessages, ExpiryCause, Owed, ReleaseLog, Seal, SetTopicRetention,
     TopicRetention, TransactionRef,
@@ -45,7 +46,6 @@ use crate::encoded::encoded_fields;
 use crate::names::{ConsumerGroupId, MessageIdHash, TopicId};
 use crate::records::{Alone, RecordKey, alone, in_map};
 use crate::timers::TimerKey;
-use crate::topic_map::TopicMap;
 
 /// Late references are remembered by stretches of the log of this size. Part of what is persisted.
 pub(crate) const STRETCH_BYTES: u64 = 256 << 10;
@@ -174,7 +174,7 @@ pub(crate) struct RetentionProgress {
 /// The part of the state that is about keeping the log.
 #[derive(Debug, Default)]
 pub(crate) struct Keeping {
-    pub(crate) topics: TopicMap<u64>,
+    pub(crate) topics: ChunkedMap<u64>,
     pub(crate) late: LateReferences,
     /// Halves and timers that were carried: identity → where the record lies now.
     pub(crate) carried: BTreeMap<PhysicalOffset, PhysicalOffset>,

@@ -23,6 +23,7 @@ use ledgermq_common::topic_config::{LITE_EXPIRATION, RETENTION_MS, TopicConfig, 
 use super::Applied;
 use super::apply::Effects;
 use crate::answer::{Answer, Refusal};
+use crate::chunked_map::ChunkedMap;
 use crate::command::wire::{FieldReader, MalformedField};
 use crate::command::{
     ConfigureTopic, SetKvConfig, SetLiteTopic, SetRevokedPerm, SetTopicRetention, TopicSettings, UpdateTopic,
@@ -31,7 +32,6 @@ use crate::encoded::Encoded;
 use crate::machine::BrokerState;
 use crate::names::{MessageType, TopicId};
 use crate::records::{Alone, RecordKey, alone, in_map};
-use crate::topic_map::TopicMap;
 
 /// The size of the KV configuration: namespaces, keys and values, plus [`KV_ENTRY_BYTES`] for each entry.
 pub const KV_CONFIG_BYTES_MAX: usize = 4 << 20;
@@ -42,7 +42,7 @@ type KvConfig = BTreeMap<String, BTreeMap<String, String>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Configs {
-    pub(crate) topics: TopicMap<TopicConfig>,
+    pub(crate) topics: ChunkedMap<TopicConfig>,
     pub(crate) revoked_perm: u8,
     pub(crate) reopened: super::reopening::Reopened,
     kv: Arc<KvConfig>,

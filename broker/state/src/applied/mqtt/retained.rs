@@ -13,11 +13,11 @@ use ledgermq_common::devices::{DeviceMessage, RETAINED_BYTES_MAX, RETAINED_MAX, 
 use super::DeviceAnswer;
 use crate::answer::Answer;
 use crate::applied::Applied;
+use crate::chunked_map::ChunkedMap;
 use crate::command::{AppendMessages, AppendedMessage, DeleteRetained, StoredMessage};
 use crate::encoded::encoded_fields;
 use crate::names::{BodyEncoding, TopicId};
 use crate::records::{Alone, RecordKey, in_map};
-use crate::topic_map::TopicMap;
 
 /// Estimates of memory, beside the lengths of texts. They decide what apply accepts, so they never change.
 const VALUE_BYTES: usize = 384;
@@ -50,7 +50,7 @@ impl Retained {
 /// All but `values` is derived.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedTable {
-    pub(crate) values: TopicMap<Arc<Retained>, u64>,
+    pub(crate) values: ChunkedMap<Arc<Retained>, u64>,
     pub(crate) by_subject: BTreeMap<String, u64>,
     by_topic: BTreeSet<(TopicId, u64)>,
     pub(crate) expiries: BTreeSet<(UnixMillis, u64)>,

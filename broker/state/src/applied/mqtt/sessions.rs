@@ -20,13 +20,13 @@ use super::retention::Readers;
 use super::subscriptions::forget_passed_options;
 use crate::applied::Applied;
 use crate::applied::apply::Effects;
+use crate::chunked_map::ChunkedMap;
 use crate::command::{
     ConnectDevice, DisconnectDevices, EndDeviceSession, ExpireDevices, LimitSessions, ReportProgress,
 };
 use crate::defects::{self, Defect};
 use crate::encoded::extended_fields;
 use crate::records::{Alone, RecordKey, in_map};
-use crate::topic_map::TopicMap;
 
 /// Estimates of memory, beside the lengths of texts. They decide what apply accepts, so they never change.
 const SESSION_BYTES: usize = 768;
@@ -160,7 +160,7 @@ pub(super) fn subscription_bytes(subscription: &Subscription) -> usize {
 /// All but `by_epoch` and `limit` is derived.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    pub(crate) by_epoch: TopicMap<Arc<DeviceSession>, u64>,
+    pub(crate) by_epoch: ChunkedMap<Arc<DeviceSession>, u64>,
     pub(crate) by_client: BTreeMap<String, u64>,
     pub(crate) connected: BTreeSet<(Owner, u64)>,
     /// Offline sessions with a will, by the time at which it is due.

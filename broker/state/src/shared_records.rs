@@ -1,8 +1,8 @@
 //! The kinds of records that a broker group may have a million of, captured without copying them.
 //!
 //! A snapshot takes all records while the state is locked. With a million topics or sessions that would stall apply
-//! and Raft for a second, so these kinds are stored in [`TopicMap`](super::topic_map::TopicMap)s, and are read later
-//! from clones.
+//! and Raft for a second, so these kinds are stored in [`ChunkedMap`](super::chunked_map::ChunkedMap)s, and are
+//! read later from clones.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use super::records::{RecordKey, RecordValue};
 
 /// A state that has only the tables of these kinds.
 #[derive(Debug, Clone)]
-pub(crate) struct TopicRecords(Arc<Applied>);
+pub(crate) struct SharedRecords(Arc<Applied>);
 
 impl RecordKey {
-    /// Whether [`TopicRecords`] has the records of this kind.
-    pub(crate) fn is_of_topic_records(&self) -> bool {
+    /// Whether [`SharedRecords`] has the records of this kind.
+    pub(crate) fn is_shared(&self) -> bool {
         matches!(
             self,
             Self::Topic(_)
@@ -32,7 +32,7 @@ impl RecordKey {
     }
 }
 
-impl TopicRecords {
+impl SharedRecords {
     pub(crate) fn of(applied: &Applied) -> Self {
         let mut tables =
             Applied { topics: applied.topics.clone(), mixed: applied.mixed.clone(), ..Applied::default() };

@@ -1,7 +1,7 @@
-//! An ordered map by topic id that is cheap to clone, however many topics there are. Device sessions and retained
-//! messages use it too, by their numbers.
+//! An ordered map that is cheap to clone, however large it is. Its keys are the numbers of topics, device sessions or
+//! retained messages.
 //!
-//! Entries are stored in shared chunks of [`CHUNK_TOPICS`] consecutive ids. A clone copies one pointer for each
+//! Entries are stored in shared chunks of [`CHUNK_KEYS`] consecutive ids. A clone copies one pointer for each
 //! chunk, and the first change of a chunk that is still shared copies that chunk.
 
 use std::collections::BTreeMap;
@@ -9,55 +9,55 @@ use std::sync::Arc;
 
 use super::names::{CatalogId, TopicId};
 
-const CHUNK_TOPICS: u64 = 256;
+const CHUNK_KEYS: u64 = 256;
 
 /// Sorted by id, and never empty.
 type Chunk<K, V> = Vec<(K, V)>;
 
 #[derive(Debug, Clone)]
-pub(crate) struct TopicMap<V, K = TopicId> {
+pub(crate) struct ChunkedMap<V, K = TopicId> {
     chunks: BTreeMap<u64, Arc<Chunk<K, V>>>,
     len: usize,
 }
 
-impl<V, K> Default for TopicMap<V, K> {
+impl<V, K> Default for ChunkedMap<V, K> {
     fn default() -> Self {
         Self { chunks: BTreeMap::new(), len: 0 }
     }
 }
 
-/// The number of a topic in a broker group, or in the catalog.
-pub(crate) trait TopicKey: Copy + Ord {
+/// A number that is assigned in sequence, so that chunks are dense.
+pub(crate) trait ChunkKey: Copy + Ord {
     fn number(self) -> u64;
 }
 
-impl TopicKey for TopicId {
+impl ChunkKey for TopicId {
     fn number(self) -> u64 {
         self.get().into()
     }
 }
 
-impl TopicKey for CatalogId {
+impl ChunkKey for CatalogId {
     fn number(self) -> u64 {
         self.get().into()
     }
 }
 
-impl TopicKey for u64 {
+impl ChunkKey for u64 {
     fn number(self) -> u64 {
         self
     }
 }
 
-fn chunk_number(id: &impl TopicKey) -> u64 {
-    id.number() / CHUNK_TOPICS
+fn chunk_number(id: &impl ChunkKey) -> u64 {
+    id.number() / CHUNK_KEYS
 }
 
-fn position<K: TopicKey, V>(chunk: &Chunk<K, V>, id: &K) -> Result<usize, usize> {
+fn position<K: ChunkKey, V>(chunk: &Chunk<K, V>, id: &K) -> Result<usize, usize> {
     chunk.binary_search_by_key(id, |(id, _)| *id)
 }
 
-impl<V: Clone, K: TopicKey> TopicMap<V, K> {
+impl<V: Clone, K: ChunkKey> ChunkedMap<V, K> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -151,7 +151,7 @@ mod tests {
         fn it_behaves_like_a_btree_map_and_its_clones_do_not_change(
             steps in proptest::collection::vec((0..4u8, (0..40u32).prop_map(|id| id * 32), any::<u8>()), 0..200),
         ) {
-            let (mut map, mut model, mut clones) = (TopicMap::default(), BTreeMap::new(), Vec::new());
+            let (mut map, mut model, mut clones) = (ChunkedMap::default(), BTreeMap::new(), Vec::new());
             for (step, id, value) in steps {
                 let id = TopicId(id);
                 match step {
