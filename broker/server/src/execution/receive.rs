@@ -532,6 +532,10 @@ impl<'a> Poll<'a> {
         entry: IndexEntry,
     ) -> Delivered {
         self.handed.lock().push(Handed::new(&lease, handing));
+        if lease.attempt == 1 {
+            let age_ms = self.hosted.now().saturating_ms_since(entry.stored_at);
+            self.hosted.append_room.note_delivery(Duration::from_millis(age_ms));
+        }
         let handle = self.hosted.state.handle_of(self.consumer_group.id, self.topic.id, &lease, renewal);
         // Of a lite topic: the queue of the parent by which it was placed.
         let queue = if self.is_lite { stored.queue } else { lease.queue };
