@@ -25,6 +25,9 @@ fn a_run_that_cannot_give_its_result_is_refused_before_it_starts() {
         ("compare --with none --only latency --chart missing/chart.svg", "does not exist"),
         ("compare --with none --only 7000/s", "whole path: latency at 5000/s"),
         ("kinds --baseline missing", "cannot find --baseline missing"),
+        ("kinds --baseline .", "cannot run --baseline"),
+        ("compare --chart .", "is a directory"),
+        ("compare --duration 0s", "--duration is 0"),
     ] {
         let output = bench(line, dir.path());
         let complaint = String::from_utf8(output.stderr).unwrap();

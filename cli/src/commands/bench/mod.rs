@@ -139,7 +139,7 @@ pub struct ConsumeArgs {
     /// Consumer group.
     #[arg(long, default_value = "bench-readers")]
     group: String,
-    /// Number of producers, each with its own connection.
+    /// Number of consumers, each with its own connection.
     #[arg(long, default_value_t = 4)]
     consumers: usize,
     /// Receive requests in flight per consumer.

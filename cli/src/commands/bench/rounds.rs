@@ -14,6 +14,10 @@ pub fn binaries(baseline: Option<&Path>) -> anyhow::Result<Vec<(&'static str, Pa
     if let Some(path) = baseline {
         let path =
             path.canonicalize().with_context(|| format!("cannot find --baseline {}", path.display()))?;
+        std::process::Command::new(&path)
+            .arg("--version")
+            .output()
+            .with_context(|| format!("cannot run --baseline {}", path.display()))?;
         binaries.push((BASELINE, path));
     }
     Ok(binaries)

@@ -125,6 +125,7 @@ struct Results {
 }
 
 pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
+    ensure!(arguments.duration > 0, "--duration is 0; it must be at least 1s");
     let [duration, jvm_warm_up] = [arguments.duration, arguments.jvm_warm_up].map(Duration::from_secs);
     let mut plan =
         Plan::new(&arguments.only, duration, PathPlan::new(&arguments.path, duration, jvm_warm_up))?;
@@ -132,6 +133,7 @@ pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
         ensure!(!plan.path.rates().is_empty(), "--chart needs the latency workloads; add --only latency");
         let has_parent = std::path::absolute(file)?.parent().is_some_and(Path::is_dir);
         ensure!(has_parent, "the directory of --chart {} does not exist", file.display());
+        ensure!(!file.is_dir(), "--chart {} is a directory; name a file", file.display());
     }
     let (scratch, tools) = (arguments.cluster.new_dir()?, arguments.tools()?);
     let mut contenders = arguments.own_contenders()?;
