@@ -27,6 +27,7 @@ mod room;
 mod schedule;
 mod scrub;
 mod scrub_snapshots;
+mod shared_prefix;
 pub(crate) mod sole_voter;
 mod stalled_disk;
 mod status;
@@ -57,6 +58,7 @@ use self::opening::Tasks;
 use self::proposals::Proposals;
 pub use self::recovery::Scan;
 use self::room::RoomLimit;
+pub use self::shared_prefix::SharedPrefix;
 pub use self::status::{GroupStatus, PeerProgress};
 use crate::defects::{self, Defect};
 use crate::io::Disk;
@@ -149,7 +151,7 @@ impl Group {
     /// Has the group take out the replica that was in the directory before, and returns when a leader has
     /// done so and knows the one that `config.store` names for a new directory. Until then what is in the
     /// directory may be the last copy of something, and is not to be touched; from then on the owner
-    /// takes it away and opens the group in an empty one.
+    /// takes it away and opens the group in an empty one, or in one with a [`SharedPrefix`].
     ///
     /// Waits for as long as there is no leader.
     pub async fn replace(config: &GroupConfig, environment: &Environment) -> Result<(), OpenGroupError> {

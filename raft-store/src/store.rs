@@ -498,6 +498,12 @@ impl LogStore {
         self.log.begin().next_index()
     }
 
+    /// The first entry of the segment that contains `at`.
+    pub(crate) fn first_of_segment(&self, at: PhysicalOffset) -> LogIndex {
+        let segment = self.log.segments().into_iter().find(|segment| segment.contains(at));
+        segment.map_or_else(|| self.oldest_index(), |segment| segment.header.before.next_index())
+    }
+
     /// The last entry, durable or not; the purge pointer if the log is empty.
     pub fn last_id(&self) -> Option<EntryId> {
         self.log.end().last

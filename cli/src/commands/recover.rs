@@ -62,8 +62,8 @@ pub async fn run(arguments: RecoverArgs) -> anyhow::Result<ExitCode> {
         output::line(json!({ "node": config.node.id, "groups": groups }))?;
     } else if runs {
         output::line(
-            "\nRecovered. Start this node, then start the other members on empty data directories. Requests \
-             wait until a majority of the members has the log.",
+            "\nRecovered. Start this node, then start the other members. Leave their data directories as they \
+             are: each copies only what differs. Requests wait until a majority of the members has the log.",
         )?;
     } else {
         output::line("\nNothing was changed.")?;

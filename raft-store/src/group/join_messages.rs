@@ -58,6 +58,7 @@ pub(crate) struct Answer {
     pub(crate) members_index: Option<u64>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) lists_caller: bool,
+    pub(crate) oldest_index: Option<u64>,
 }
 
 impl Question {
@@ -125,6 +126,7 @@ impl Answer {
             members_index: response.members_index,
             leader: response.leader.map(NodeId),
             lists_caller: response.lists_caller,
+            oldest_index: response.oldest_index,
         })
     }
 }
@@ -151,6 +153,7 @@ impl From<Answer> for proto::JoinResponse {
             members_index: answer.members_index,
             leader: answer.leader.map(NodeId::get),
             lists_caller: answer.lists_caller,
+            oldest_index: answer.oldest_index,
         }
     }
 }

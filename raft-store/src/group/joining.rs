@@ -382,9 +382,13 @@ impl Round {
             || self.unanswered.iter().any(|(peer, reason)| peer.node == node && reason.is_some())
     }
 
+    /// The leader that has accepted the question.
+    pub(super) fn leader(&self) -> Option<&(Member, Answer)> {
+        self.answers.iter().find(|(_, of)| matches!(of.standing, Standing::Joining { .. } | Standing::Voter))
+    }
+
     fn leaders_word(&self) -> Option<&Standing> {
-        let mut words = self.answers.iter().map(|(_, answer)| &answer.standing);
-        words.find(|word| matches!(word, Standing::Joining { .. } | Standing::Voter))
+        self.leader().map(|(_, answer)| &answer.standing)
     }
 
     /// Names the peers that are configured as another node or for another cluster.
@@ -404,7 +408,7 @@ impl Round {
 
 impl Peers {
     /// Asks the members, and those of `others` that are none. Ends early when a leader has accepted the question.
-    async fn ask(&self, question: &Question, others: &[Member]) -> Round {
+    pub(super) async fn ask(&self, question: &Question, others: &[Member]) -> Round {
         let members = self.links.members();
         let others = others.iter().filter(|other| members.iter().all(|member| member.node != other.node));
         let peers: Vec<Member> = members.iter().chain(others).cloned().collect();

@@ -12,6 +12,7 @@
 //!
 //! [`sole_voter`](super::sole_voter) has the rules for a replica that is its own quorum.
 
+use std::io;
 use std::time::Duration;
 
 use ledgermq_common::{LogIndex, NodeId, Term};
@@ -21,10 +22,12 @@ use tokio::time::timeout;
 
 use super::Member;
 use super::joining::{Admission, Answer, Joining, Question, Standing};
+use super::shared_prefix;
 use super::sole_voter::Seat;
 use crate::epoch;
 use crate::raft::history::History;
 use crate::raft::history::compare::{self, Comparison};
+use crate::raft::history::markers::{DIVERGED, Markers};
 use crate::store::LogStore;
 
 /// A leader waits this long for its quorum to confirm it; with a round trip, less than the caller waits.
@@ -100,11 +103,11 @@ impl Joining {
         let rejects = |answer: &Answer| matches!(answer.standing, Standing::Diverged { .. });
         // Only a leader compares logs, so it is preferred.
         let successors = answers.iter().filter(|(_, answer)| self.is_superseded_by(answer));
-        if let Some((Member { node, .. }, _)) = successors.max_by_key(|(_, answer)| rejects(answer)) {
+        if let Some((Member { node, .. }, answer)) = successors.max_by_key(|(_, answer)| rejects(answer)) {
             let cause = format!(
                 "node {node} belongs to a group that `ledgermq recover` or `restore` made in place of this one"
             );
-            return self.yield_to(*node, &cause).await;
+            return self.yield_to(*node, answer.term, &cause).await;
         }
         let (membership, mut finding) = (self.membership(), Finding::Nothing);
         for (Member { node, peer_addr }, answer) in answers.iter().filter(|(_, of)| !self.is_foreign(of)) {
@@ -119,7 +122,7 @@ impl Joining {
                  from snapshots"
             );
             if self.quorum_follows(*node, answer, answers).await {
-                return self.yield_to(*node, &cause).await;
+                return self.yield_to(*node, answer.term, &cause).await;
             }
             finding = Finding::Rejected(format!(
                 "{cause}. No quorum of this log's voters follows that leader, so the log is kept. Start the other \
@@ -170,50 +173,42 @@ impl Joining {
         })
     }
 
-    async fn yield_to(&self, peer: NodeId, cause: &str) -> Finding {
+    async fn yield_to(&self, peer: NodeId, term: Term, cause: &str) -> Finding {
         self.history.set_takes_part(false);
-        let first = timeout(SEARCH_WITHIN, self.first_entry_lacking_on(peer)).await.ok().flatten();
+        let shared =
+            timeout(SEARCH_WITHIN, shared_prefix::search(&self.peers, &self.store, peer, term)).await;
+        let first = shared.ok().and_then(Result::ok).flatten().map(|shared| shared.id.index.next());
         set_aside(&self.history, &self.store, cause, first).await;
         Finding::Stopped
     }
-
-    /// Bisects the local log. Returns `None` if `peer` cannot tell, and the index after the last entry if it
-    /// lacks nothing.
-    async fn first_entry_lacking_on(&self, peer: NodeId) -> Option<LogIndex> {
-        let (mut low, mut high) = (self.store.oldest_index().get(), self.store.last_id()?.index.get() + 1);
-        while low < high {
-            let middle = low + (high - low) / 2;
-            let prefix = self.store.beside(move |store| compare::prefix_at(store, LogIndex(middle))).await;
-            let question = Question {
-                prefix: Some(prefix.ok()??),
-                only_compares: true,
-                ..Question::of_new(self.peers.own)
-            };
-            match self.peers.ask_one(peer, &question).await.ok()?.standing {
-                Standing::HoldsPrefix => low = middle + 1,
-                Standing::Diverged { .. } => high = middle,
-                _ => return None,
-            }
-        }
-        Some(LogIndex(low))
-    }
 }
 
-/// Stops the replica, so that its owner renames the log and joins with an empty one.
+/// Stops the replica, so that its owner rejoins without the entries that the group lacks.
 pub(super) async fn set_aside(
     history: &History,
     store: &LogStore,
     cause: &str,
     first_lacking: Option<LogIndex>,
 ) {
+    let tail = first_lacking.map(|first| describe_tail(store, first));
+    let tail = tail.as_deref().unwrap_or("Some of its entries may exist only here");
+    history.stop_diverged(format!("{cause}. {tail}")).await;
+}
+
+pub(super) fn describe_tail(store: &LogStore, first: LogIndex) -> String {
     let last = store.last_id().map_or(LogIndex(0), |last| last.index);
-    let first = first_lacking.unwrap_or_else(|| store.oldest_index());
-    let consequence = match first > last {
+    match first > last {
         true => "The group has every entry of this log".to_owned(),
         false => format!(
             "Entries {first} to {last} may exist only here; `ledgermq export --dir DIRECTORY --from-index \
              {first} --to FILE` exports their messages"
         ),
-    };
-    history.stop_diverged(format!("{cause}. {consequence}")).await;
+    }
+}
+
+/// Replaces the last sentence of the marker, which may have been written without a leader to compare with. Blocks.
+pub(super) fn record_tail(markers: &Markers, tail: &str) -> io::Result<()> {
+    let reason = markers.diverged()?.unwrap_or_default();
+    let cause = reason.rsplit_once(". ").map_or(reason.as_str(), |(cause, _)| cause);
+    markers.write(DIVERGED, &format!("{cause}. {tail}"))
 }

@@ -361,10 +361,14 @@ pub(super) async fn open(
 /// See [`super::Group::replace`].
 pub(super) async fn replace(config: &GroupConfig, environment: &Environment) -> Result<(), OpenGroupError> {
     addresses(config)?;
-    let links = Arc::new(Links::new(Arc::clone(&environment.connect), config.members.clone()));
-    let own = address_of(config, config.store.replica_if_new);
-    joining::replace(Peers { links, own }, &config.cluster).await;
+    joining::replace(peers_of_successor(config, environment), &config.cluster).await;
     Ok(())
+}
+
+/// For the calls of the replica that is going to replace the one in the directory.
+pub(super) fn peers_of_successor(config: &GroupConfig, environment: &Environment) -> Peers {
+    let links = Arc::new(Links::new(Arc::clone(&environment.connect), config.members.clone()));
+    Peers { links, own: address_of(config, config.store.replica_if_new) }
 }
 
 fn address_of(config: &GroupConfig, replica: ReplicaId) -> Address {
@@ -439,7 +443,7 @@ fn raft_config(config: &GroupConfig) -> Result<Arc<Config>, OpenGroupError> {
     Ok(Arc::new(raft_config))
 }
 
-async fn open_store(
+pub(super) async fn open_store(
     config: &GroupConfig,
     environment: &Environment,
     offload: Offload,

@@ -7,7 +7,7 @@
 //! | Call | Survives a crash |
 //! |---|---|
 //! | `write_vectored_at`, `zero_fill`, `resize` | after `sync_data` of the same file |
-//! | `create`, `rename`, `remove` | after `sync_directory` of the directory |
+//! | `create`, `link`, `rename`, `remove` | after `sync_directory` of the directory |
 //! | `create_directory`, `reserve` | on return |
 
 use std::fmt::Debug;
@@ -60,6 +60,10 @@ pub trait Disk: Debug + Send + Sync {
     /// Replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Creates a hard link.
+    fn link(&self, _existing: &Path, _new: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// The names of the files in a directory, sorted.
     fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;

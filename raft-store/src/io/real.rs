@@ -131,6 +131,10 @@ impl Disk for RealDisk {
         std::fs::remove_file(path)
     }
 
+    fn link(&self, existing: &Path, new: &Path) -> io::Result<()> {
+        std::fs::hard_link(existing, new)
+    }
+
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(directory)? {

@@ -290,7 +290,7 @@ impl History {
         self.store.beside(move |store| compare::committed(store, applied)).await
     }
 
-    /// Stops the replica for good: its owner sets the directory aside and joins with an empty one.
+    /// Stops the replica for good: its owner rejoins as another replica.
     pub(crate) async fn stop_diverged(&self, reason: String) {
         self.stop(DIVERGED, reason).await;
     }

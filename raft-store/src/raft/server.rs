@@ -113,6 +113,7 @@ impl GroupPort {
             members_index: Seat::of(&self.raft).members_index.filter(|_| self.is_voter()),
             leader: vote.map(|vote| NodeId(vote.node_id)),
             lists_caller: self.admission.links.members().contains(&caller),
+            oldest_index: Some(self.store.oldest_index().get()),
         }
     }
 

@@ -29,10 +29,11 @@ const CHECKSUM_BYTES: usize = 4;
 const HEAD_BYTES_MAX: usize = 1 << 20;
 const NAME_PREFIX: &str = "snapshot-";
 const NAME_SUFFIX_UNFINISHED: &str = ".new";
+const MARKER_PREFIX: &str = "damaged-";
 
 /// The name of the empty file which says that a snapshot is set aside.
 fn marker_name(index: LogIndex) -> String {
-    format!("damaged-{:020}", index.get())
+    format!("{MARKER_PREFIX}{:020}", index.get())
 }
 
 /// The body of a snapshot whose head is damaged.
@@ -250,6 +251,15 @@ impl SnapshotCatalog {
             }
         }
         Ok(())
+    }
+
+    /// The file names of the snapshots in `directory` and of their markers, each with its entry.
+    pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<(LogIndex, String)>> {
+        let with_index = |name: String| {
+            let index = name.strip_prefix(NAME_PREFIX).or_else(|| name.strip_prefix(MARKER_PREFIX))?;
+            Some((LogIndex(index.parse().ok()?), name))
+        };
+        Ok(disk.list(directory)?.into_iter().filter_map(with_index).collect())
     }
 
     /// Lets the machine know whose files it has to keep.

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | leads | transfers leadership to the next voter, with exponential backoff in case no replica is complete |
 //! | follows, and is still catching up | none: its state does not know yet what is retained |
+//! | is a learner, and so is never promoted | is replaced, if the leader is complete |
 //! | follows | is replaced, if the leader is complete, two other voters are up, and the disk has room for a second log |
 //!
 //! Such a replica still serves and votes, so it is never stopped unless the group can replace it.
@@ -109,12 +110,11 @@ fn can_be_spared(node: &Node, hosted: &HostedGroup, replicas: &[Replica]) -> boo
     let log_bytes = log_bytes + 2 * hosted.state().kept_files().disk_bytes();
     // An older release does not check a copy, so its response to the probe would prove nothing.
     let leader = leader(hosted, replicas).filter(|l| l.knows_feature_level >= features::CHECKED_COPIES.get());
-    let Some(leader) = leader.filter(|leader| leader.node != own && status.room_bytes > log_bytes) else {
-        return false;
-    };
+    let Some(leader) = leader.filter(|leader| leader.node != own) else { return false };
     let votes = |replica: &Replica| replica.is_voter && leader.voters.contains(&replica.node);
     let others: Vec<_> = replicas.iter().filter(|replica| replica.node != own).collect();
-    !leader.voters.contains(&own) || (others.len() >= 2 && others.into_iter().all(votes))
+    !leader.voters.contains(&own)
+        || (status.room_bytes > log_bytes && others.len() >= 2 && others.into_iter().all(votes))
 }
 
 /// Has the leader remove this replica, provided that the leader can send a complete copy.

@@ -25,6 +25,7 @@ mod closed_groups;
 mod cluster_map;
 mod data_dir;
 mod diverged_logs;
+mod divergence;
 pub mod drain;
 mod frame_repair;
 mod groups;

@@ -6,7 +6,7 @@
 //! | an empty directory | the replica joins as a new one (`raft-store`, `group::joining`) |
 //! | a damaged log in a group of several | below |
 //! | a log that begins behind every snapshot that can be restored | as a damaged one |
-//! | a log whose history the group does not have | likewise, but it is renamed to `log.diverged`, and it also waits in a group of one, whose other members it has yet to hear of |
+//! | a log whose history the group does not have | likewise, but it keeps what the group has too ([`divergence`]), and it also waits in a group of one, whose other members it has yet to hear of |
 //! | a log that another history contests | it stays closed until the operator deletes the marker or the log |
 //! | a damaged log in a group of one | refused: there is nobody to receive it from |
 //! | a full disk, without the little that a start writes | it is tried until there is room |
@@ -26,22 +26,25 @@
 //! joins (3).
 
 use std::future::Future;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::{GroupId, GroupName};
-use ledgermq_raft_store::group::OpenGroupError;
+use ledgermq_raft_store::group::{OpenGroupError, SharedPrefix};
 use ledgermq_raft_store::store::OpenError;
 use ledgermq_raft_store::{
     CONTESTED_MARKER, DIVERGED_MARKER, Environment, Group, GroupConfig, REPAIR_MARKER, StartOptions,
 };
 use ledgermq_state::{BrokerState, KeptStore, OpenStateError};
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::closed_groups::Closed;
-use super::data_dir::{DAMAGED, DIVERGED, DataDir};
+use super::data_dir::{DAMAGED, DataDir};
+use super::divergence::{self, Rejoined};
 use super::frame_repair::FrameRepair;
 use super::groups::{Shared, members, with_causes};
 
@@ -118,7 +121,7 @@ where
         tracing::error!(group = %self.name, "this replica is stopped: {error}");
         self.shared.closed.set(self.name, Closed::Waiting(error.to_string()));
         while tokio::fs::try_exists(marker).await.unwrap_or(true) {
-            tokio::time::sleep(MARKER_POLL).await;
+            sleep(MARKER_POLL).await;
         }
         self.try_open().await
     }
@@ -140,10 +143,28 @@ where
         tracing::error!(%group, "this replica is stopped: {waiting}");
         self.shared.closed.set(group, Closed::Waiting(waiting));
         self.shared.maps.note_diverged(id);
-        self.replace().await?;
-        let aside = self.on_disk(move |data_dir| data_dir.set_aside(id, DIVERGED)).await?;
-        let aside = aside.map_err(|e| format!("failed to set the diverged log aside: {e}"))?;
-        tracing::error!(%group, directory = %aside.display(), "the diverged log is set aside: {reason}");
+        let shared = loop {
+            self.replace().await?;
+            let (config, environment) = (self.current_config(), self.environment.clone());
+            match self.on_raft(async move { SharedPrefix::find(&config, &environment).await }).await? {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => sleep(MARKER_POLL).await,
+                shared => break shared,
+            }
+        };
+        let rejoined = self.on_disk(move |data_dir| divergence::rejoin(data_dir, id, shared)).await?;
+        let Rejoined { aside, kept_bytes } =
+            rejoined.map_err(|e| format!("failed to replace the diverged log: {e}"))?;
+        if let Some(aside) = aside {
+            tracing::error!(%group, directory = %aside.display(), "the diverged log is set aside; its file `diverged` names the entries to export");
+        }
+        match kept_bytes {
+            Ok(kept_bytes) => {
+                tracing::info!(%group, kept_bytes, "rejoining with the entries that the group has too")
+            }
+            Err(why) => {
+                tracing::warn!(%group, %why, "rejoining empty; the leader will replicate the whole log")
+            }
+        }
         self.try_open().await?.map_err(|e| with_causes(&e))
     }
 
@@ -232,7 +253,7 @@ where
                 self.shared.closed.set(self.name, Closed::Waiting(format!("the disk is full: {error}")));
                 has_said = true;
             }
-            tokio::time::sleep(FULL_DISK_RETRY).await;
+            sleep(FULL_DISK_RETRY).await;
         }
     }
 

@@ -24,9 +24,9 @@ use crate::repairs::flip_bit;
 use crate::support::client::{Pull, Receive, handle, id, message};
 use crate::support::{Client, Cluster, Node, PATIENCE, eventually};
 
-const TABLE: [&str; 3] = ["single", "b=1", "a=2"];
+pub(crate) const TABLE: [&str; 3] = ["single", "b=1", "a=2"];
 
-fn settings(config: &mut BrokerConfig) {
+pub(crate) fn settings(config: &mut BrokerConfig) {
     kafka::open_ports(config);
     config.topics.default_queues = 1;
     config.topics.retention_check_ms = 100;
@@ -38,7 +38,7 @@ fn configure(node: &Node, topic: &str, settings: Value) {
 }
 
 /// Each value begins with its key, up to the `=`.
-fn append<V: AsRef<str>>(node: &Node, values: &[V]) {
+pub(crate) fn append<V: AsRef<str>>(node: &Node, values: &[V]) {
     let mut builder = BatchBuilder::with_capacity(0);
     for (value, delta) in values.iter().map(AsRef::as_ref).zip(0..) {
         builder.push(
@@ -52,13 +52,13 @@ fn append<V: AsRef<str>>(node: &Node, values: &[V]) {
     kafka::client::Client::of(node).append("table", 0, &builder.finish(Codec::None).0);
 }
 
-fn read(node: &Node, topic: &str) -> Vec<String> {
+pub(crate) fn read(node: &Node, topic: &str) -> Vec<String> {
     let records = kafka::client::Client::of(node).read(topic, 0, 0);
     kafka::client::values(&records).into_iter().map(str::to_owned).collect()
 }
 
 /// Leaves the topic `table` with [`TABLE`] in a kept file.
-fn compact_a_table(node: &Node, runtime: &Runtime) {
+pub(crate) fn compact_a_table(node: &Node, runtime: &Runtime) {
     runtime.block_on(async {
         Client::connect(&node.client_addr()).await.send(message("table", "first", "single")).await
     });
@@ -68,7 +68,7 @@ fn compact_a_table(node: &Node, runtime: &Runtime) {
 }
 
 /// Fills a segment and a half with a topic, and deletes that topic.
-fn fill_with_garbage(cluster: &Cluster, runtime: &Runtime) {
+pub(crate) fn fill_with_garbage(cluster: &Cluster, runtime: &Runtime) {
     runtime.block_on(async {
         let node = &cluster.nodes[cluster.leader()];
         let (client, large) = (Client::connect(&node.client_addr()).await, "x".repeat(1 << 20));
@@ -87,12 +87,12 @@ fn fill_with_garbage(cluster: &Cluster, runtime: &Runtime) {
     });
 }
 
-fn delete_first_segment(cluster: &Cluster, runtime: &Runtime) {
+pub(crate) fn delete_first_segment(cluster: &Cluster, runtime: &Runtime) {
     fill_with_garbage(cluster, runtime);
     cluster.nodes.iter().for_each(await_deletion);
 }
 
-fn await_deletion(node: &Node) {
+pub(crate) fn await_deletion(node: &Node) {
     let start = || node.hosted().group().status().physical_start.get();
     eventually("the first segment to be deleted", || (start() >= 32 << 20).then_some(()));
 }

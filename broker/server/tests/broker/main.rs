@@ -33,6 +33,7 @@ mod order;
 mod pop;
 mod quotas;
 mod record_batches;
+mod recovered_members;
 mod remoting;
 mod remoting_administration;
 mod remoting_consumers;

@@ -425,7 +425,10 @@ impl Operator {
         self.site.wait_healthy().await?;
         self.kill(&[survivor], false)?;
         self.wait(HOLD).await?;
-        self.kill(&Vec::from_iter(self.site.nodes().into_iter().filter(|node| *node != survivor)), true)?;
+        let others = Vec::from_iter(self.site.nodes().into_iter().filter(|node| *node != survivor));
+        let (intact, lost) = others.split_at(1);
+        self.kill(intact, false)?;
+        self.kill(lost, true)?;
         self.begin_history([survivor].into(), &["recover", "--yes"], began).await
     }
 

@@ -4,7 +4,7 @@
 //!
 //! | File | Line 1 | Line 2 | Meaning |
 //! |---|---|---|---|
-//! | `diverged` | `ledgermq-diverged 1` | the reason | the group does not have this history; the log is not opened again. The presence of the file counts, whatever it contains |
+//! | `diverged` | `ledgermq-diverged 1` | the reason | the group does not have this history; the log is not opened again, unless the group turns out to have all its entries. The presence of the file counts, whatever it contains |
 //! | `contested` | `ledgermq-contested 1` | the reason | another history claims this replica; the log is not opened until the operator deletes the file |
 //! | `group-identity` | `ledgermq-group-identity 1` | see [`identity`](super::identity) | the group that the log belongs to |
 //! | `may-bootstrap` | | | `ledgermq init` allows this blank log to create its group; removed once the log is not blank |
@@ -25,7 +25,7 @@ pub const DIVERGED: &str = "diverged";
 pub const CONTESTED: &str = "contested";
 /// The name of the file that allows a bootstrap which is not automatic.
 pub const BOOTSTRAP_PERMIT: &str = "may-bootstrap";
-const ROLLED_BACK: &str = "rolled-back";
+pub(crate) const ROLLED_BACK: &str = "rolled-back";
 const BYTES_MAX: usize = 4096;
 
 fn header(name: &str) -> String {
@@ -100,7 +100,7 @@ impl Markers {
         Ok(Some(line.unwrap_or_default().to_owned()))
     }
 
-    pub(super) fn write(&self, name: &str, line: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, name: &str, line: &str) -> io::Result<()> {
         let temporary = self.directory.join(format!("{name}.new"));
         let file = self.disk.create(&temporary)?;
         file.write_at(format!("{}\n{line}\n", header(name)).as_bytes(), 0)?;
