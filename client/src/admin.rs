@@ -271,6 +271,8 @@ impl Admin {
         pub fn change_members(ChangeMembersRequest) -> MembersPlan, "change members";
         /// Returns the plan or the progress of a membership change, without starting it.
         pub fn plan_members(ChangeMembersRequest) -> MembersPlan, "change members";
+        /// Returns the zones of the nodes, and those whose loss would end a quorum.
+        pub fn show_zones(ShowZonesRequest) -> Zones, "show zones";
         /// Adds a standby broker group to the cluster.
         pub fn add_group(AddGroupRequest) -> AddGroupResponse, "add group";
         /// Begins or cancels the removal of a broker group.

@@ -37,6 +37,7 @@ VALUES = {
     "prometheusRule": {"enabled": True},
     "preStopSeconds": 1,
     "minReadySeconds": 0,
+    "zones": ["outdated", "west", "north"],
 }
 VARIANTS = [
     "replicas=3",
@@ -45,7 +46,7 @@ VARIANTS = [
         "replicas=5,groups[0].name=a,groups[1].name=b,groups[1].standby=true,service.type=LoadBalancer,"
         "rocketmq4.host=192.0.2.1,antiAffinity=preferred,config.web.hosts={mq.example.com},nodeSelector.disk=ssd,"
         "config.nameservers={ns:9876},config.topics.auto_create=true,config.failover.drain_ms=60000,kafka.host=mq,"
-        "service.allowAnonymous=true"
+        "service.allowAnonymous=true,zones={x,y},groups[1].leaderZones={y,x}"
     ),
 ]
 INVALID = {
@@ -155,6 +156,13 @@ def check_monitoring(release: Release) -> None:
     check(sandbox.status_of(f"http://{endpoint['addresses'][0]}:{port}{scrape['path']}") == 200, "the metrics")
 
 
+def check_zones(release: Release) -> None:
+    def zones() -> list[str]:
+        return [node["zone"] for node in json.loads(run(*release.ledgermq("admin cluster zones --json")))["nodes"]]
+
+    release.wait_for("the zones of the labels, or else of the values", lambda: zones() == ["east", "west", "north"])
+
+
 def remoting_call(address: str, code: int, fields: dict[str, str], body: bytes = b"") -> bytes | None:
     """One signed request of a RocketMQ 4 client. Returns the body of a successful response."""
     fields = {**fields, "AccessKey": "root"}
@@ -220,6 +228,7 @@ def test(binary: Path, *, long: bool) -> None:
     release = Release(api, binary)
     release.wait_rolled_out(3)
     check_monitoring(release)
+    check_zones(release)
     run(*release.ledgermq("admin topic create orders"))
     check_rocketmq_4()
     check(sandbox.status_of(f"http://{SERVICE_ADDRESS}:8080/v1/topics") == 401, "the web port asks for a user")

@@ -47,6 +47,8 @@ class ControlPlane:
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
             "--endpoint-reconciler-type=none",
+            # The default from Kubernetes 1.35 on.
+            "--feature-gates=PodTopologyLabelsAdmission=true",
             "--service-cluster-ip-range=10.96.0.0/16",
             f"--tls-cert-file={certificate}",
             f"--tls-private-key-file={key}",

@@ -24,6 +24,8 @@ from sandbox import WORK, check
 
 # Paces a sender that waits for each response, which would otherwise take a whole core.
 PROXY_LATENCY_S = 0.01
+# Pod N runs on node N. The third node has no label, as pods have none before Kubernetes 1.35.
+NODE_ZONES = ["east", "west", "", "east"]
 
 
 class Pod:
@@ -99,7 +101,7 @@ def value_of(variable: Object, pod: Object) -> str:
     if "value" in variable:
         return str(variable["value"])
     (label,) = re.findall(r"^metadata\.labels\['(.*)'\]$", variable["valueFrom"]["fieldRef"]["fieldPath"])
-    return str(pod["metadata"]["labels"][label])
+    return str(pod["metadata"]["labels"].get(label, ""))
 
 
 class PodRunner:
@@ -117,7 +119,9 @@ class PodRunner:
         self.history: list[tuple[str, str]] = []
         self.failure: Exception | None = None
         # Pods stay Pending without a node, and the API server deletes those without a grace period.
-        api.call("POST", "/api/v1/nodes", {"metadata": {"name": "node"}})
+        for node, zone in enumerate(NODE_ZONES, 1):
+            labels = {"topology.kubernetes.io/zone": zone} if zone else {}
+            api.call("POST", "/api/v1/nodes", {"metadata": {"name": f"node-{node}", "labels": labels}})
         address = self.service["spec"]["clusterIP"]
         sandbox.ip(f"address add {address}/32 dev lo")
         for port in self.service["spec"]["ports"]:
@@ -149,9 +153,10 @@ class PodRunner:
             name, uid = listed["metadata"]["name"], listed["metadata"]["uid"]
             services.add(listed["spec"]["subdomain"])
             if uid not in self.pods:
-                binding = {"metadata": {"name": name}, "target": {"kind": "Node", "name": "node"}}
+                node = f"node-{name.rsplit('-', 1)[1]}"
+                binding = {"metadata": {"name": name}, "target": {"kind": "Node", "name": node}}
                 self.api.call("POST", f"{self.core}/pods/{name}/binding", binding)
-                self.pods[uid] = Pod(self, listed, next(self.numbers))
+                self.pods[uid] = Pod(self, self.get(f"pods/{name}"), next(self.numbers))
                 self.history.append((name, self.pods[uid].machine.address))
             pod = self.pods[uid]
             if "deletionTimestamp" not in listed["metadata"]:

@@ -244,6 +244,27 @@ fn a_leader_that_is_cut_from_its_peers_is_replaced() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_loss_of_any_zone_loses_nothing_and_the_leader_returns_to_its_zone() -> Result<()> {
+    if !can_have(NETWORKS_THAT_FAIL)? {
+        return Ok(());
+    }
+    for nodes in ["3", "5"] {
+        let folder = tempfile::tempdir()?;
+        let out = folder.path().display().to_string();
+        let command =
+            "run --scenario cut-off-zones --injections 1 --rate 200 --seed 8 --pause-ms 500 --json --out";
+        let run = chaos(&Vec::from_iter(command.split(' ').chain([out.as_str(), "--nodes", nodes])))?;
+        ensure!(run.status.success(), "{}\n{}\n{}", run.status, text(&run.stdout), text(&run.stderr));
+        let report: serde_json::Value = serde_json::from_slice(&run.stdout)?;
+        ensure!(report["outcome"] == "valid" && report["failed_sends"] == 0, "{report:#}");
+        let proofs = std::fs::read_to_string(folder.path().join("faults.txt"))?;
+        ensure!(proofs.matches("in zone b led").count() == 3, "{proofs}");
+        ensure!(numbers_before(&proofs, "delayed;").iter().sum::<u64>() > 0, "{proofs}");
+    }
+    Ok(())
+}
+
 /// Leadership moves again and again under load, and no send fails.
 #[test]
 fn a_storm_of_transfers_is_not_felt_by_a_sender() -> Result<()> {

@@ -108,6 +108,7 @@ macro_rules! admin_calls {
         list_audit_events(ListAuditEventsRequest) -> AuditEventPage { plain audit::list_events }
 
         cluster_status(ClusterStatusRequest) -> ClusterStatusResponse { plain nodes::cluster_status }
+        show_zones(ShowZonesRequest) -> Zones { plain monitoring::zones::show }
         transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse
             { repair on_node!(transfer_leadership) }
         upgrade_group(UpgradeGroupRequest) -> UpgradeGroupResponse { repair on_node!(upgrade_group) }

@@ -46,6 +46,10 @@ codes! {
     HistoryConflict "history_conflict",
     NodeUnreachable "node_unreachable",
     RedundancyLost "redundancy_lost",
+    ZoneCritical "zone_critical",
+    ZoneMissing "zone_missing",
+    ZoneConflict "zone_conflict",
+    LeaderZoneEmpty "leader_zone_empty",
     ReplicaClosed "replica_closed",
     ReplicaLearner "replica_learner",
     ReplicaLagging "replica_lagging",
@@ -71,6 +75,7 @@ codes! {
     TopicPartlyDeleted "topic_partly_deleted",
     SettingInactive "setting_inactive",
     UpgradePending "upgrade_pending",
+    LeaderOutsideZone "leader_outside_zone",
     GroupStandby "group_standby",
     GroupLeaving "group_leaving",
     SingleReplica "single_replica",
@@ -159,6 +164,7 @@ impl Problem {
             | Self::TopicPartlyDeleted
             | Self::SettingInactive
             | Self::UpgradePending
+            | Self::LeaderOutsideZone
             | Self::GroupStandby
             | Self::GroupLeaving
             | Self::SingleReplica => Severity::Notice,

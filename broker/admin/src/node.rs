@@ -1,5 +1,7 @@
 //! What the service needs from the broker process: its replicas, its Raft groups, its peers and its connections.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use ledgermq_common::GroupName;
@@ -30,6 +32,8 @@ pub trait Node: Send + Sync + 'static {
     ) -> Vec<(u64, PeerReply<wire::ClientPage>)>;
 
     async fn cluster_status(&self) -> wire::ClusterStatusResponse;
+
+    fn placement(&self) -> Placement;
 
     async fn node_status(&self, with_state_digest: bool) -> Result<wire::NodeStatusResponse>;
 
@@ -93,6 +97,15 @@ pub trait Node: Send + Sync + 'static {
         context: &CallContext,
         request: wire::AskClientRequest,
     ) -> Result<wire::AskClientResponse>;
+}
+
+/// The zones as one node knows them.
+#[derive(Debug, Clone, Default)]
+pub struct Placement {
+    /// By node id, for the nodes that have one.
+    pub zones: BTreeMap<u64, String>,
+    /// By broker group id.
+    pub leader_zones: BTreeMap<u32, Vec<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

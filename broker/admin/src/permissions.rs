@@ -107,6 +107,7 @@ permissions! {
     ShowPermissionsRequest: |_| InspectSelf;
 
     ClusterStatusRequest: |_| InspectCluster;
+    ShowZonesRequest: |_| InspectCluster;
     NodeStatusRequest: |_| InspectCluster, between nodes: true;
     TransferLeadershipRequest: |_| OperateCluster, node flag: only_by_this_node;
     RejoinReplicaRequest: |_| OperateCluster, node flag: only_by_this_node;

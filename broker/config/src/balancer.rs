@@ -9,7 +9,8 @@ pub(crate) const SOURCE: &str = include_str!("balancer.rs");
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BalancerSection {
-    /// Whether this node gives and takes the leadership of broker groups in order to balance the leaders.
+    /// Whether this node gives and takes the leadership of broker groups in order to balance the leaders, and to
+    /// follow `leader_zones`.
     pub enabled: bool,
     /// How long a node must be healthy before it takes a leadership, and how long a new leader stays at least.
     pub settle_ms: u64,

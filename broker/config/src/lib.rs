@@ -22,16 +22,16 @@ mod balancer;
 mod consumer_groups;
 mod failover;
 mod kafka;
+mod members;
 mod mqtt;
 mod topics;
 mod transactions;
 mod web;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ledgermq_common::{GroupId, GroupName, NodeId};
+use ledgermq_common::NodeId;
 pub use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::RouteEndpoints;
 use ledgermq_listener::settings::{ClientCertificatesSection, ProxyProtocolSection};
@@ -43,6 +43,7 @@ pub use self::access::AccessSection;
 pub use self::balancer::BalancerSection;
 pub use self::consumer_groups::ConsumerGroupsSection;
 pub use self::failover::FailoverSection;
+pub use self::members::{GroupEntry, NodeEntry, is_zone};
 pub use self::mqtt::MqttSection;
 pub use self::topics::TopicsSection;
 pub use self::transactions::TransactionsSection;
@@ -62,12 +63,13 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 12] = [
+pub const SOURCES: [&str; 13] = [
     include_str!("lib.rs"),
     access::SOURCE,
     balancer::SOURCE,
     consumer_groups::SOURCE,
     failover::SOURCE,
+    members::SOURCE,
     mqtt::SOURCE,
     topics::SOURCE,
     transactions::SOURCE,
@@ -129,6 +131,9 @@ pub struct ClusterSection {
 pub struct NodeSection {
     /// Id of this node in `[[nodes]]`. A node keeps its id when its disk is replaced.
     pub id: u64,
+    /// Failure domain of this node, such as a data centre or an availability zone. If empty, this node's entry in
+    /// `[[nodes]]` is used. The other nodes learn it from this one.
+    pub zone: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -258,40 +263,6 @@ pub struct RaftSection {
     pub inline_writes: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NodeEntry {
-    /// Unique node id, at least 1.
-    pub id: u64,
-    /// `host:port` of the node's peer port.
-    pub peer: String,
-    /// `host:port` of the node's client port.
-    pub client: String,
-    /// `host:port` at which RocketMQ 4 clients reach the broker group with id 1 on this node; the ports of
-    /// other groups follow as in `listen.remoting`. If omitted, routes for these clients exclude this node.
-    /// Prefer an IP address to a host name. Behind a gateway, set it to the gateway's `listen.remoting` for
-    /// all nodes.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub remoting: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct GroupEntry {
-    /// Unique broker group id, at least 1. It is encoded in receipt handles.
-    pub id: u32,
-    /// The *broker name* in RocketMQ's routes.
-    pub name: String,
-    /// Ids of the nodes that host a replica of this group. After `ledgermq admin cluster` has changed the
-    /// membership, the group's log is authoritative, and this list only names the nodes to contact at a first
-    /// start.
-    pub members: Vec<u64>,
-    /// Set to `true` for a broker group that is new to a running cluster. The group is hidden from clients
-    /// until `ledgermq admin cluster add-group`. The setting can remain `true` afterwards.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub standby: bool,
-}
-
 impl Default for BrokerConfig {
     fn default() -> Self {
         Self {
@@ -321,9 +292,14 @@ impl Default for BrokerConfig {
                 id: 1,
                 peer: "127.0.0.1:8082".to_owned(),
                 client: "127.0.0.1:8081".to_owned(),
-                remoting: String::new(),
+                ..NodeEntry::default()
             }],
-            groups: vec![GroupEntry { id: 1, name: "group-1".to_owned(), members: vec![1], standby: false }],
+            groups: vec![GroupEntry {
+                id: 1,
+                name: "group-1".to_owned(),
+                members: vec![1],
+                ..GroupEntry::default()
+            }],
         }
     }
 }
@@ -336,7 +312,7 @@ impl Default for ClusterSection {
 
 impl Default for NodeSection {
     fn default() -> Self {
-        Self { id: 1 }
+        Self { id: 1, zone: String::new() }
     }
 }
 
@@ -417,22 +393,6 @@ impl From<InvalidSetting> for InvalidValue {
     fn from(invalid: InvalidSetting) -> Self {
         let InvalidSetting { key, value, reason } = invalid;
         Self { key: key.to_owned(), value, reason: reason.to_owned() }
-    }
-}
-
-impl GroupEntry {
-    /// Where clients of RocketMQ 4 reach this group, given where they reach the one with id 1.
-    pub fn remoting_address(&self, first: &str) -> Option<String> {
-        let (host, first_port) = first.rsplit_once(':')?;
-        let port = match first_port.parse::<u16>().ok()? {
-            // Any free one.
-            0 => 0,
-            port => {
-                let above = self.id.checked_sub(1)?.checked_mul(REMOTING_PORT_STEP)?;
-                u16::try_from(u32::from(port).checked_add(above)?).ok()?
-            }
-        };
-        Some(format!("{host}:{port}"))
     }
 }
 
@@ -600,52 +560,6 @@ impl BrokerConfig {
         }
         Ok(())
     }
-
-    fn validate_nodes_and_groups(&self) -> Result<(), InvalidValue> {
-        within("nodes (count)", self.nodes.len() as u64, 1, NODES_MAX as u64)?;
-        within("groups (count)", self.groups.len() as u64, 1, GROUPS_MAX as u64)?;
-        let mut node_ids = BTreeSet::new();
-        for (i, node) in self.nodes.iter().enumerate() {
-            if node.id == 0 || !node_ids.insert(node.id) {
-                return refused(&format!("nodes[{i}].id"), node.id, "must be unique and at least 1");
-            }
-            host_and_port(&format!("nodes[{i}].peer"), &node.peer)?;
-            host_and_port(&format!("nodes[{i}].client"), &node.client)?;
-        }
-        if !node_ids.contains(&self.node.id) {
-            return refused("node.id", self.node.id, "does not match the id of any [[nodes]] entry");
-        }
-        let mut group_ids = BTreeSet::new();
-        let mut group_names = BTreeSet::new();
-        for (i, group) in self.groups.iter().enumerate() {
-            if group.id == 0 || !group_ids.insert(GroupId(group.id)) {
-                return refused(&format!("groups[{i}].id"), group.id, "must be unique and at least 1");
-            }
-            if let Err(e) = GroupName::parse(&group.name) {
-                return refused(&format!("groups[{i}].name"), &group.name, e.to_string());
-            }
-            if !group_names.insert(&group.name) {
-                return refused(&format!("groups[{i}].name"), &group.name, "must be unique");
-            }
-            if group.standby && self.groups.iter().all(|other| other.standby || other.id > group.id) {
-                let reason =
-                    "needs the cluster's other groups in the list, and a higher id than the first of them";
-                return refused(&format!("groups[{i}].standby"), true, reason);
-            }
-            let key = format!("groups[{i}].members");
-            within(&key, group.members.len() as u64, 1, GROUP_MEMBERS_MAX as u64)?;
-            let mut members = BTreeSet::new();
-            for member in &group.members {
-                if !node_ids.contains(member) {
-                    return refused(&key, member, "does not match the id of any [[nodes]] entry");
-                }
-                if !members.insert(member) {
-                    return refused(&key, member, "is listed twice");
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 fn refused<T>(
@@ -719,6 +633,10 @@ mod tests {
                 c.groups[0].id = 2;
             }),
             ("groups[0].standby = true: needs the cluster's other", |c| c.groups[0].standby = true),
+            ("node.zone = eu west: must be 1 to 64 characters", |c| c.node.zone = "eu west".into()),
+            ("groups[0].leader_zones = a: is listed twice", |c| {
+                c.groups[0].leader_zones = vec!["a".into(); 2]
+            }),
             ("groups[0].name = a b: ", |c| c.groups[0].name = "a b".into()),
             ("access.key_file = : must be set unless", |c| c.access.mode = AccessMode::Enforcing),
             ("tls.cert = x: tls.cert and tls.key must be set together", |c| c.tls.cert = "x".into()),

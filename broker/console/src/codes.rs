@@ -41,7 +41,7 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::LogDiverged => texts!(
             "节点 {node} 隔离了一份日志，其中可能有 {group} 缺少的已确认消息：{detail}。",
-            "请用 `ledgermq export` 导出这些消息，然后删除该目录。"
+            "请按该目录中 `diverged` 文件的说明，用 `ledgermq export` 导出这些消息，然后删除该目录。"
         ),
         Problem::HistoryConflict => texts!(
             "节点 {node} 上 {group} 的日志与其他副本不一致：{detail}。",
@@ -54,6 +54,26 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::RedundancyLost => texts!(
             "Broker 组 {group} 只有 {n} 个健康的投票成员，无法再容忍故障。",
             "停止任何节点之前，请先恢复其他副本。"
+        ),
+        Problem::ZoneCritical => texts!(
+            "以下任一可用区故障都会使 Broker 组 {group} 失去多数派：{detail}。",
+            "请启动已停止的节点。如果节点都在线，请用 `ledgermq admin cluster replace-node` 迁移副本，使每个可用区的副本少于一半。"
+        ),
+        Problem::ZoneMissing => texts!(
+            "节点 {node} 没有设置可用区，而其他节点已设置。",
+            "请在该节点的配置中设置 `node.zone` 并重启。"
+        ),
+        Problem::ZoneConflict => texts!(
+            "节点 {node} 的 `node.zone` 与其在 `[[nodes]]` 中的可用区不一致：{detail}。",
+            "当前以前者为准。请修正错误的一项并重启该节点。"
+        ),
+        Problem::LeaderZoneEmpty => texts!(
+            "Broker 组 {group} 的 Leader 首选可用区 {detail} 中没有该组的成员。",
+            "请修正 `leader_zones`，或在该可用区添加成员。`ledgermq admin cluster zones` 可查看分布。"
+        ),
+        Problem::LeaderOutsideZone => texts!(
+            "Broker 组 {group} 的 Leader 是节点 {node}，不在首选可用区 {detail}。",
+            "该可用区的成员恢复健康后 Leader 会自动迁回，除非曾手动转移，或 `balancer.enabled` 为 false。"
         ),
         Problem::ReplicaClosed => texts!(
             "节点 {node} 上 {group} 的副本未打开：{detail}。",

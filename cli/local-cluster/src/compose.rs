@@ -328,6 +328,7 @@ mod tests {
                 peer: format!("broker-{id}:8082"),
                 client: format!("broker-{id}:8081"),
                 remoting: "gateway:10911".to_owned(),
+                zone: String::new(),
             });
             assert_eq!(config.nodes, nodes.collect::<Vec<_>>());
             let members: Vec<_> = config.groups.iter().map(|group| group.members.clone()).collect();

@@ -41,6 +41,8 @@ pub struct ClusterPlan {
     pub standby_groups: u32,
     /// By group id. A group that is not listed has all brokers as members.
     pub members: BTreeMap<u32, Vec<u64>>,
+    /// If there are any, the brokers are dealt over the zones `a`, `b` and `c` ([`Self::zone_of`]).
+    pub leader_zones: Vec<String>,
     pub auto_create_topics: bool,
     /// `None` chooses free ports.
     pub port_base: Option<u16>,
@@ -95,6 +97,7 @@ impl ClusterPlan {
             brokers: 3,
             groups: 1,
             members: BTreeMap::new(),
+            leader_zones: Vec::new(),
             standby_groups: 0,
             auto_create_topics: true,
             port_base: None,
@@ -122,6 +125,22 @@ impl ClusterPlan {
     pub fn tolerate_pauses(&mut self) {
         let timeouts = ["raft.election_timeout_min_ms=1500", "raft.election_timeout_max_ms=2500"];
         self.broker_settings.extend(timeouts.map(str::to_owned));
+    }
+
+    /// Gives the brokers zones, and moves the leaders to zone `b` within seconds. An election favours node 1, in `a`.
+    pub fn use_zones(&mut self) {
+        self.leader_zones = vec!["b".to_owned(), "a".to_owned()];
+        self.broker_settings.push("balancer.settle_ms=500".to_owned());
+    }
+
+    /// Five brokers are dealt as 2 + 2 + 1. Empty without zones.
+    pub fn zone_of(&self, broker: u64) -> &'static str {
+        match broker.saturating_sub(1) * 3 / self.brokers.max(1) {
+            _ if self.leader_zones.is_empty() => "",
+            0 => "a",
+            1 => "b",
+            _ => "c",
+        }
     }
 
     /// Configures the brokers as this file does.
@@ -346,7 +365,7 @@ pub(super) fn write_configs(
                 let routed = |own| if plan.gateway { super::gateway::BROKER_PORT } else { own };
                 let remoting =
                     ports.remoting.map(|ports| at(member, routed(ports.brokers))).unwrap_or_default();
-                nodes.push(NodeEntry { id: *id, peer, client, remoting });
+                nodes.push(NodeEntry { id: *id, peer, client, remoting, zone: plan.zone_of(*id).to_owned() });
             }
             Member::Nameserver(_) => nameservers.push(at(member, ports.client)),
         }
@@ -358,6 +377,7 @@ pub(super) fn write_configs(
             name: format!("group-{id}"),
             members: plan.members.get(&id).unwrap_or(&members).clone(),
             standby: id + plan.standby_groups > plan.groups,
+            leader_zones: plan.leader_zones.clone(),
         })
         .collect();
     let access = plan.administrator.as_ref().map(|first| AccessFiles::write(&plan.dir, first)).transpose()?;

@@ -24,7 +24,13 @@ impl Cluster {
         others: &[u64],
     ) -> anyhow::Result<()> {
         let members = [others, &[id]].concat();
-        let group = GroupEntry { id: group.0, name: group.1.to_owned(), members, standby: true };
+        let group = GroupEntry {
+            id: group.0,
+            name: group.1.to_owned(),
+            members,
+            standby: true,
+            leader_zones: Vec::new(),
+        };
         self.start_like(id, like, |config| config.groups.push(group))?;
         let BrokerConfig { nodes, groups, .. } = self.config_of(Member::Broker(id))?;
         for other in others.iter().copied().map(Member::Broker) {
@@ -61,7 +67,7 @@ impl Cluster {
         let mqtt = if self.plan.mqtt { free_ports(1)?.pop().map(at) } else { None };
         config.listen.mqtt = mqtt.clone().unwrap_or_default();
         config.storage.data_dir = std::path::absolute(self.data_dir(member))?;
-        config.nodes.push(NodeEntry { id, peer: at(peer), client: at(client), remoting: String::new() });
+        config.nodes.push(NodeEntry { id, peer: at(peer), client: at(client), ..NodeEntry::default() });
         change(&mut config);
         self.write_config(member, &config)?;
         let disk = self.plan.faulty_disks.then(|| start_disk(&self.plan, member)).transpose()?;

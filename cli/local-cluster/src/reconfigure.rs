@@ -42,6 +42,11 @@ impl Cluster {
         self.plan.members.get(&group).cloned().unwrap_or_else(|| self.members().filter_map(id).collect())
     }
 
+    /// Empty for a nameserver, and without zones.
+    pub fn zone_of(&self, member: Member) -> &'static str {
+        if let Member::Broker(id) = member { self.plan.zone_of(id) } else { "" }
+    }
+
     /// Deletes a group from every broker's configuration.
     pub fn unconfigure_group(&self, id: u32) -> anyhow::Result<()> {
         self.edit_brokers(|config| config.groups.retain(|group| group.id != id))
@@ -53,8 +58,14 @@ impl Cluster {
         self.edit_brokers(|config| {
             config.nodes.retain(|listed| nodes.iter().all(|node| node.id != listed.id));
             config.nodes.extend(nodes.iter().cloned());
-            let members = self.members_of(id);
-            config.groups.push(GroupEntry { id, name: name.to_owned(), members, standby: true });
+            let (members, leader_zones) = (self.members_of(id), self.plan.leader_zones.clone());
+            config.groups.push(GroupEntry {
+                id,
+                name: name.to_owned(),
+                members,
+                standby: true,
+                leader_zones,
+            });
         })
     }
 

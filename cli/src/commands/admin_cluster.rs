@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::admin_drain;
 use super::admin_members::{self, MembersCommand};
 use super::admin_remove_group;
+use super::admin_zones;
 use crate::human;
 use crate::table::table;
 
@@ -17,6 +18,8 @@ use crate::table::table;
 pub enum ClusterCommand {
     /// Show nodes, broker groups, leaders and the replication progress of each replica.
     Status,
+    /// Show the zone of each node, and the zones whose loss would end the quorum of a broker group.
+    Zones,
     /// Transfer the leadership of a broker group to one of its nodes.
     Transfer { group: String, node: u64 },
     /// Move the RocketMQ 4 clients of a node to other nodes, and wait until it can be stopped. The node serves again
@@ -42,7 +45,7 @@ pub enum ClusterCommand {
     #[command(flatten)]
     Members(MembersCommand),
     /// Add a standby broker group to the cluster. --endpoint must be one of that group's nodes.
-    AddGroup { group: String },
+    AddGroup(admin_zones::AddGroupArgs),
     /// Close a broker group to sends, and remove it from the cluster once its messages are consumed.
     RemoveGroup(admin_remove_group::RemoveGroupArgs),
 }
@@ -88,15 +91,8 @@ pub async fn run(admin: &Admin, command: ClusterCommand, yes: bool) -> anyhow::R
         }
         ClusterCommand::Members(command) => admin_members::run(admin, command, yes).await?,
         ClusterCommand::RemoveGroup(arguments) => admin_remove_group::run(admin, arguments, yes).await?,
-        ClusterCommand::AddGroup { group } => {
-            let request = wire::AddGroupRequest { group: group.clone(), only_by_this_node: false };
-            let wire::AddGroupResponse { added, members } = admin.add_group(request).await?;
-            let text = format!(
-                "{group} is part of the cluster and hosts new topics; to add an existing topic, run: \
-                 ledgermq admin topic spread NAME"
-            );
-            (text, json!({ "group": group, "added": added, "members": members }))
-        }
+        ClusterCommand::AddGroup(arguments) => admin_zones::add_group(admin, arguments).await?,
+        ClusterCommand::Zones => admin_zones::show(admin).await?,
     })
 }
 

@@ -25,6 +25,7 @@ mod admin_trace;
 mod admin_upgrade_plan;
 mod admin_users;
 mod admin_why;
+mod admin_zones;
 mod bench;
 mod body;
 mod broker;

@@ -121,6 +121,7 @@ rows! {
     show_permissions &[], ShowPermissionsRequest {};
 
     cluster_status LOOK_AT_CLUSTER, ClusterStatusRequest {};
+    show_zones LOOK_AT_CLUSTER, ShowZonesRequest {};
     node_status LOOK_AT_CLUSTER, NodeStatusRequest {};
     list_producers LOOK_AT_CLUSTER, ListProducersRequest { group: group() };
     list_producer_page LOOK_AT_CLUSTER, ListProducerPageRequest { group: group() };

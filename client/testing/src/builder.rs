@@ -65,11 +65,12 @@ impl ClusterBuilder {
             id: other.get(),
             peer: network.peer_address(node, other).to_string(),
             client: network.client_address(other).to_string(),
-            remoting: String::new(),
+            ..NodeEntry::default()
         };
         config.nodes = NODES.map(entry).into();
         let members = NODES.map(NodeId::get).into();
-        config.groups = vec![GroupEntry { id: 1, name: "group-1".to_owned(), members, standby: false }];
+        config.groups =
+            vec![GroupEntry { id: 1, name: "group-1".to_owned(), members, ..GroupEntry::default() }];
         self.changes.iter().for_each(|change| change(&mut config));
         config
     }

@@ -18,8 +18,14 @@ replicas: 3
 # Confirms that these nodes were removed with `remove-node`. Without it, the chart rejects a lower `replicas`.
 removedNodes: []
 # Every pod hosts every broker group. The first has id 1. Append a later one with `standby: true`.
+# `leaderZones: [a, b]` names the zones in which its leader should be, the most preferred first.
 groups:
   - name: group-1
+# The pod label with the broker's zone, which Kubernetes 1.35 and later copy from the node. Set it to "" for an image of
+# release 13f8ec9 or earlier, which has no zones.
+zoneLabel: topology.kubernetes.io/zone
+# Before Kubernetes 1.35: the zones in which pods 1, 2 and so on have their volumes. This does not place the pods.
+zones: []
 
 # Further broker configuration, by section (docs/configuration.md). For example:
 #   topics: {auto_create: true, retention_s: 86400}

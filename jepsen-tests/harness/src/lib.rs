@@ -46,6 +46,7 @@ mod suite;
 mod summary;
 mod transactions;
 mod workload;
+mod zone_faults;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -8,7 +8,7 @@
 //! | of members | see `member_faults` |
 //! | transfer | each time another broker led and said so; the term rose as often |
 //! | overload | more sends began than were answered in the time before |
-//! | of disks, clocks and networks | see `disk_faults`, `clock_faults`, `network_faults` |
+//! | of disks, clocks, networks and zones | see `disk_faults`, `clock_faults`, `network_faults`, `zone_faults` |
 //!
 //! A fault that is not seen to happen ends the run with an error: a pass without a fault would be
 //! worth nothing.
@@ -60,6 +60,12 @@ impl Nemesis<'_> {
             }
             return Ok(());
         }
+        if self.scenario.target == Target::EachZone {
+            for members in self.zones() {
+                self.inject_at(members).await?;
+            }
+            return Ok(());
+        }
         let targets = self.targets().await?;
         self.inject_at(targets).await
     }
@@ -102,6 +108,10 @@ impl Nemesis<'_> {
             }
             Fault::Network(fault) => {
                 let seen = self.network_fault(fault, &targets).await?;
+                self.recorder.prove(format!("{} {names}: {seen}", fault.name()));
+            }
+            Fault::ZoneLoss => {
+                let seen = self.cut_off_zone(&targets).await?;
                 self.recorder.prove(format!("{} {names}: {seen}", fault.name()));
             }
             Fault::Client(fault) => {
@@ -213,7 +223,7 @@ impl Nemesis<'_> {
     async fn targets(&mut self) -> anyhow::Result<Vec<Member>> {
         let brokers: Vec<Member> = self.cluster.brokers().collect();
         Ok(match self.scenario.target {
-            Target::All | Target::EachInTurn => brokers,
+            Target::All | Target::EachInTurn | Target::EachZone => brokers,
             Target::Clients => Vec::new(),
             Target::Nameservers => {
                 self.cluster.members().filter(|member| matches!(member, Member::Nameserver(_))).collect()

@@ -194,7 +194,7 @@ impl Nemesis<'_> {
         ))
     }
 
-    fn hosts(&self, members: impl Iterator<Item = Member>) -> anyhow::Result<Vec<usize>> {
+    pub(super) fn hosts(&self, members: impl Iterator<Item = Member>) -> anyhow::Result<Vec<usize>> {
         members.map(|member| self.cluster.host(member)).collect()
     }
 
@@ -312,7 +312,7 @@ fn pairs<'a>(from: &'a [usize], to: &'a [usize]) -> impl Iterator<Item = Between
     from.iter().flat_map(move |a| to.iter().map(move |b| (*a, *b))).filter(|(a, b)| a != b)
 }
 
-fn both_ways(a: &[usize], b: &[usize]) -> BTreeSet<Between> {
+pub(super) fn both_ways(a: &[usize], b: &[usize]) -> BTreeSet<Between> {
     pairs(a, b).chain(pairs(b, a)).collect()
 }
 

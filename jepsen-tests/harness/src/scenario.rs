@@ -1,7 +1,10 @@
 //! The scenarios: a fault and whom it meets.
 
+mod table;
+
 use ledgermq_cluster::{COMPOSE_SIZES, ClusterPlan};
 
+pub use self::table::SCENARIOS;
 use super::ClusterKind;
 use super::client_processes::ClientFault;
 use super::clock_faults::ClockFault;
@@ -23,6 +26,8 @@ pub enum Fault {
     Transfer,
     /// More sends than the cluster can take.
     Overload,
+    /// The brokers of a zone reach only each other.
+    ZoneLoss,
     Member(MemberFault),
     Disk(DiskFault),
     Clock(ClockFault),
@@ -44,6 +49,8 @@ pub enum Target {
     All,
     /// All brokers one after the other, each back before the next.
     EachInTurn,
+    /// Likewise the brokers of each zone.
+    EachZone,
     Nameservers,
     /// One of the clients that are processes of their own.
     Clients,
@@ -56,471 +63,6 @@ pub struct Scenario {
     pub target: Target,
     pub about: &'static str,
 }
-
-pub const SCENARIOS: &[Scenario] = &[
-    Scenario {
-        name: "none",
-        fault: Fault::None,
-        target: Target::All,
-        about: "load without faults, as a baseline",
-    },
-    Scenario {
-        name: "kill-leader",
-        fault: Fault::Kill,
-        target: Target::Leader,
-        about: "kill -9 of the leader, then a restart",
-    },
-    Scenario {
-        name: "kill-follower",
-        fault: Fault::Kill,
-        target: Target::Follower,
-        about: "kill -9 of a follower, then a restart",
-    },
-    Scenario {
-        name: "kill-majority",
-        fault: Fault::Kill,
-        target: Target::Majority,
-        about: "kill -9 of the leader and half of the others at once",
-    },
-    Scenario {
-        name: "kill-minority",
-        fault: Fault::Kill,
-        target: Target::Minority,
-        about: "kill -9 of two brokers of five at once, the leader among them",
-    },
-    Scenario {
-        name: "kill-followers",
-        fault: Fault::Kill,
-        target: Target::Followers,
-        about: "kill -9 of two followers of five at once",
-    },
-    Scenario {
-        name: "kill-all",
-        fault: Fault::Kill,
-        target: Target::All,
-        about: "kill -9 of all brokers at once",
-    },
-    Scenario {
-        name: "stop-leader",
-        fault: Fault::Stop,
-        target: Target::Leader,
-        about: "SIGSTOP of the leader for a while",
-    },
-    Scenario {
-        name: "stop-follower",
-        fault: Fault::Stop,
-        target: Target::Follower,
-        about: "SIGSTOP of a follower for a while",
-    },
-    Scenario {
-        name: "stop-majority",
-        fault: Fault::Stop,
-        target: Target::Majority,
-        about: "SIGSTOP of the leader and half of the others for a while",
-    },
-    Scenario {
-        name: "stop-minority",
-        fault: Fault::Stop,
-        target: Target::Minority,
-        about: "SIGSTOP of two brokers of five for a while, the leader among them",
-    },
-    Scenario {
-        name: "stop-followers",
-        fault: Fault::Stop,
-        target: Target::Followers,
-        about: "SIGSTOP of two followers of five for a while",
-    },
-    Scenario {
-        name: "stop-all",
-        fault: Fault::Stop,
-        target: Target::All,
-        about: "SIGSTOP of all brokers for a while",
-    },
-    Scenario {
-        name: "term-leader",
-        fault: Fault::Terminate,
-        target: Target::Leader,
-        about: "SIGTERM of the leader, which transfers leadership",
-    },
-    Scenario {
-        name: "term-follower",
-        fault: Fault::Terminate,
-        target: Target::Follower,
-        about: "SIGTERM of a follower",
-    },
-    Scenario {
-        name: "rolling-restart",
-        fault: Fault::Terminate,
-        target: Target::EachInTurn,
-        about: "SIGTERM and restart of all brokers, one after the other",
-    },
-    Scenario {
-        name: "replace-follower",
-        fault: Fault::Member(MemberFault::Replace),
-        target: Target::Follower,
-        about: "a follower's machine and disk are lost and replaced",
-    },
-    Scenario {
-        name: "replace-leader",
-        fault: Fault::Member(MemberFault::Replace),
-        target: Target::Leader,
-        about: "the leader's machine and disk are lost and replaced",
-    },
-    Scenario {
-        name: "rejoin-follower",
-        fault: Fault::Member(MemberFault::Rejoin),
-        target: Target::Follower,
-        about: "a follower is removed from its group and rejoins: five membership changes",
-    },
-    Scenario {
-        name: "rejoin-under-kill",
-        fault: Fault::Member(MemberFault::RejoinUnderKill),
-        target: Target::Follower,
-        about: "a follower is removed and rejoins, and the leader is killed during the membership change",
-    },
-    Scenario {
-        name: "catch-up",
-        fault: Fault::Member(MemberFault::CatchUp),
-        target: Target::Follower,
-        about: "a follower misses 128 MB and catches up from cold files: must not cause an election",
-    },
-    Scenario {
-        name: "transfer-storm",
-        fault: Fault::Transfer,
-        target: Target::All,
-        about: "leadership is repeatedly transferred to another broker",
-    },
-    Scenario {
-        name: "overload",
-        fault: Fault::Overload,
-        target: Target::All,
-        about: "120 % of the measured maximum send rate: must not cause an election",
-    },
-    Scenario {
-        name: "client-kill",
-        fault: Fault::Client(ClientFault::Kill),
-        target: Target::Clients,
-        about: "kill -9 of a producer or a consumer, which is then replaced",
-    },
-    Scenario {
-        name: "client-pause",
-        fault: Fault::Client(ClientFault::Pause),
-        target: Target::Clients,
-        about: "SIGSTOP of a producer or a consumer for longer than a lease",
-    },
-    Scenario {
-        name: "kill-nameservers",
-        fault: Fault::Kill,
-        target: Target::Nameservers,
-        about: "kill -9 of all nameservers",
-    },
-    Scenario {
-        name: "power-loss-leader",
-        fault: Fault::Disk(DiskFault::PowerLoss),
-        target: Target::Leader,
-        about: "the leader's machine loses power and its unsynced data",
-    },
-    Scenario {
-        name: "power-loss-follower",
-        fault: Fault::Disk(DiskFault::PowerLoss),
-        target: Target::Follower,
-        about: "a follower's machine loses power",
-    },
-    Scenario {
-        name: "power-loss-all",
-        fault: Fault::Disk(DiskFault::PowerLoss),
-        target: Target::All,
-        about: "all machines lose power at once",
-    },
-    Scenario {
-        name: "torn-tail-all",
-        fault: Fault::Disk(DiskFault::TornTail),
-        target: Target::All,
-        about: "all machines lose power, and every log has a torn tail",
-    },
-    Scenario {
-        name: "eio-write-leader",
-        fault: Fault::Disk(DiskFault::FailingWrite),
-        target: Target::Leader,
-        about: "a write to the log fails on the leader",
-    },
-    Scenario {
-        name: "eio-write-follower",
-        fault: Fault::Disk(DiskFault::FailingWrite),
-        target: Target::Follower,
-        about: "a write to the log fails on a follower",
-    },
-    Scenario {
-        name: "eio-sync-leader",
-        fault: Fault::Disk(DiskFault::FailingSync),
-        target: Target::Leader,
-        about: "a sync of the log fails on the leader",
-    },
-    Scenario {
-        name: "eio-sync-follower",
-        fault: Fault::Disk(DiskFault::FailingSync),
-        target: Target::Follower,
-        about: "a sync of the log fails on a follower",
-    },
-    Scenario {
-        name: "disk-full-leader",
-        fault: Fault::Disk(DiskFault::Full),
-        target: Target::Leader,
-        about: "the leader's disk is full for a while: another must lead within 3 s",
-    },
-    Scenario {
-        name: "disk-full-follower",
-        fault: Fault::Disk(DiskFault::Full),
-        target: Target::Follower,
-        about: "a follower's disk is full for a while",
-    },
-    Scenario {
-        name: "disk-full-all",
-        fault: Fault::Disk(DiskFault::Full),
-        target: Target::All,
-        about: "all disks are full for a while: sends are rejected, stored messages are consumed",
-    },
-    Scenario {
-        name: "slow-disk-leader",
-        fault: Fault::Disk(DiskFault::Slow),
-        target: Target::Leader,
-        about: "each sync of the leader takes 50 to 500 ms longer",
-    },
-    Scenario {
-        name: "slow-disk-follower",
-        fault: Fault::Disk(DiskFault::Slow),
-        target: Target::Follower,
-        about: "each sync of a follower takes 50 to 500 ms longer",
-    },
-    Scenario {
-        name: "stalled-disk-leader",
-        fault: Fault::Disk(DiskFault::Stalled),
-        target: Target::Leader,
-        about: "the leader's writes and syncs hang for a while: another node must lead within 3 s",
-    },
-    Scenario {
-        name: "stalled-disk-follower",
-        fault: Fault::Disk(DiskFault::Stalled),
-        target: Target::Follower,
-        about: "a follower's writes and syncs hang for a while",
-    },
-    Scenario {
-        name: "corrupt-log",
-        fault: Fault::Disk(DiskFault::Rotten(Rotten::Log)),
-        target: Target::Follower,
-        about: "a bit flips in a stopped follower's log, which is repaired from its peers",
-    },
-    Scenario {
-        name: "corrupt-superblock",
-        fault: Fault::Disk(DiskFault::Rotten(Rotten::Superblock)),
-        target: Target::Follower,
-        about: "a bit flips in both superblock copies of a stopped follower, which is repaired from its peers",
-    },
-    Scenario {
-        name: "corrupt-superblock-slot",
-        fault: Fault::Disk(DiskFault::Rotten(Rotten::SuperblockSlot)),
-        target: Target::Follower,
-        about: "a bit flips in one superblock copy of a stopped follower",
-    },
-    Scenario {
-        name: "corrupt-snapshot",
-        fault: Fault::Disk(DiskFault::Rotten(Rotten::Snapshot)),
-        target: Target::Follower,
-        about: "a bit flips in the newest snapshot of a stopped follower",
-    },
-    Scenario {
-        name: "corrupt-index",
-        fault: Fault::Disk(DiskFault::Rotten(Rotten::Index)),
-        target: Target::Follower,
-        about: "4 KiB of every derived file of a stopped follower is corrupted",
-    },
-    Scenario {
-        name: "corrupt-log-leader",
-        fault: Fault::Disk(DiskFault::Rotten(Rotten::Log)),
-        target: Target::Leader,
-        about: "a bit flips in the log of a stopped leader",
-    },
-    Scenario {
-        name: "corrupt-running-follower",
-        fault: Fault::Disk(DiskFault::RottenBelow),
-        target: Target::Follower,
-        about: "a bit flips in the log of a running follower",
-    },
-    Scenario {
-        name: "corrupt-running-leader",
-        fault: Fault::Disk(DiskFault::RottenBelow),
-        target: Target::Leader,
-        about: "a bit flips in the log of a running broker that was just the leader",
-    },
-    Scenario {
-        name: "eio-sync-all",
-        fault: Fault::Disk(DiskFault::FailingSync),
-        target: Target::All,
-        about: "a sync of the log fails on every member",
-    },
-    Scenario {
-        name: "slow-disk-all",
-        fault: Fault::Disk(DiskFault::Slow),
-        target: Target::All,
-        about: "each sync of all members takes 50 to 500 ms longer",
-    },
-    Scenario {
-        name: "stalled-disk-all",
-        fault: Fault::Disk(DiskFault::Stalled),
-        target: Target::All,
-        about: "the writes and syncs of all members hang for a while",
-    },
-    Scenario {
-        name: "clock-step-one",
-        fault: Fault::Clock(ClockFault::Step),
-        target: Target::Follower,
-        about: "the clock of a follower is an hour off for a while",
-    },
-    Scenario {
-        name: "clock-step-leader",
-        fault: Fault::Clock(ClockFault::Step),
-        target: Target::Leader,
-        about: "the clock of the leader is an hour off for a while",
-    },
-    Scenario {
-        name: "clock-step-all",
-        fault: Fault::Clock(ClockFault::Step),
-        target: Target::All,
-        about: "the clock of all machines is an hour off for a while",
-    },
-    Scenario {
-        name: "clock-drift-leader",
-        fault: Fault::Clock(ClockFault::Drift),
-        target: Target::Leader,
-        about: "the clock of the leader runs 10 % fast or slow",
-    },
-    Scenario {
-        name: "clock-strobe-leader",
-        fault: Fault::Clock(ClockFault::Strobe),
-        target: Target::Leader,
-        about: "the clock of the leader goes an hour forward and back every 50 ms",
-    },
-    Scenario {
-        name: "isolate-leader",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::Leader,
-        about: "the leader is partitioned from the other members; clients still reach it",
-    },
-    Scenario {
-        name: "isolate-follower",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::Follower,
-        about: "a follower is partitioned from the other members",
-    },
-    Scenario {
-        name: "isolate-majority",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::Majority,
-        about: "the leader and half of the others are each isolated",
-    },
-    Scenario {
-        name: "isolate-minority",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::Minority,
-        about: "two of five brokers, including the leader, are each isolated",
-    },
-    Scenario {
-        name: "isolate-followers",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::Followers,
-        about: "two followers of five brokers are each isolated",
-    },
-    Scenario {
-        name: "isolate-each",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::EachInTurn,
-        about: "each broker is isolated in turn",
-    },
-    Scenario {
-        name: "cut-off-leader",
-        fault: Fault::Network(NetworkFault::CutOff),
-        target: Target::Leader,
-        about: "the leader is partitioned from all members and clients",
-    },
-    Scenario {
-        name: "deaf-leader",
-        fault: Fault::Network(NetworkFault::Deaf),
-        target: Target::Leader,
-        about: "one-way partition: the leader can send to the other members but not receive",
-    },
-    Scenario {
-        name: "mute-leader",
-        fault: Fault::Network(NetworkFault::Mute),
-        target: Target::Leader,
-        about: "one-way partition: the leader can receive from the other members but not send",
-    },
-    Scenario {
-        name: "halves",
-        fault: Fault::Network(NetworkFault::Halves),
-        target: Target::Leader,
-        about: "the leader is in the minority partition",
-    },
-    Scenario {
-        name: "bridge",
-        fault: Fault::Network(NetworkFault::Bridge),
-        target: Target::Leader,
-        about: "two partitions, with one broker that reaches both",
-    },
-    Scenario {
-        name: "ring",
-        fault: Fault::Network(NetworkFault::Ring),
-        target: Target::Leader,
-        about: "each broker reaches a different majority",
-    },
-    Scenario {
-        name: "flapping-leader",
-        fault: Fault::Network(NetworkFault::Flapping),
-        target: Target::Leader,
-        about: "the leader's links flap every 200 ms",
-    },
-    Scenario {
-        name: "isolate-nameservers",
-        fault: Fault::Network(NetworkFault::Isolated),
-        target: Target::Nameservers,
-        about: "the nameservers are partitioned from the brokers",
-    },
-    Scenario {
-        name: "loss",
-        fault: Fault::Network(NetworkFault::Lossy),
-        target: Target::All,
-        about: "20 % packet loss between members",
-    },
-    Scenario {
-        name: "delay",
-        fault: Fault::Network(NetworkFault::Slow),
-        target: Target::All,
-        about: "50 to 150 ms of packet delay between members",
-    },
-    Scenario {
-        name: "duplication",
-        fault: Fault::Network(NetworkFault::Repeating),
-        target: Target::All,
-        about: "20 % of the packets between members are duplicated",
-    },
-    Scenario {
-        name: "reordering",
-        fault: Fault::Network(NetworkFault::Reordering),
-        target: Target::All,
-        about: "25 % of the packets between members are reordered",
-    },
-    Scenario {
-        name: "corruption",
-        fault: Fault::Network(NetworkFault::Corrupting),
-        target: Target::All,
-        about: "5 % of the packets between members have a flipped bit",
-    },
-    Scenario {
-        name: "rate",
-        fault: Fault::Network(NetworkFault::Narrow),
-        target: Target::All,
-        about: "links between members are limited to 250 kB/s",
-    },
-];
 
 /// Segments so small that a full disk is noticed soon.
 const SMALL_SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
@@ -552,6 +94,10 @@ impl Scenario {
             }
             Fault::Clock(_) => plan.skewed_clocks = true,
             Fault::Network(_) => plan.faulty_network = true,
+            Fault::ZoneLoss => {
+                plan.faulty_network = true;
+                plan.use_zones();
+            }
             Fault::None
             | Fault::Kill
             | Fault::Stop
@@ -575,7 +121,7 @@ impl Scenario {
         match self.fault {
             _ if is_of_five => 5,
             Fault::Transfer => 2,
-            Fault::Member(_) => 3,
+            Fault::Member(_) | Fault::ZoneLoss => 3,
             _ => 1,
         }
     }
@@ -607,7 +153,7 @@ impl Scenario {
             Fault::Disk(_) | Fault::Clock(_) => &[Local, Netns],
             // Such a run makes networks of its own either way.
             Fault::Network(fault) if fault.is_cut() => &[Local, Netns, Compose],
-            Fault::Network(_) => &[Local, Netns],
+            Fault::Network(_) | Fault::ZoneLoss => &[Local, Netns],
         }
     }
 
@@ -630,6 +176,9 @@ impl Scenario {
             return Err(format!(
                 "{name} needs {least} brokers (--nodes {least}), this cluster has {brokers}"
             ));
+        }
+        if self.fault == Fault::ZoneLoss && brokers == 4 {
+            return Err("--nodes 4: one of three zones would have half of the voters; use 3 or 5".to_owned());
         }
         if cluster == ClusterKind::Compose && !COMPOSE_SIZES.contains(&brokers) {
             let sizes = COMPOSE_SIZES.map(|size| size.to_string()).join(" or ");
@@ -660,6 +209,7 @@ impl Fault {
             Self::Transfer => "transfer",
             Self::Member(fault) => fault.name(),
             Self::Overload => "overload",
+            Self::ZoneLoss => "cut-off-zone",
             Self::Disk(fault) => fault.name(),
             Self::Clock(fault) => fault.name(),
             Self::Network(fault) => fault.name(),

@@ -169,7 +169,7 @@ async fn one(row: Row, seed: u64, arguments: &SuiteArgs, out: &std::path::Path) 
     let folder = format!("{}-{workload}", row.scenario);
     // Under "none" there is nothing to wait for but the load.
     let duration = if row.scenario == "none" { 20 } else { 60 * u64::from(row.injections) };
-    let is_of_network = matches!(scenario.fault, Fault::Network(_));
+    let is_of_network = matches!(scenario.fault, Fault::Network(_) | Fault::ZoneLoss);
     let cluster = match arguments.cluster {
         ClusterKind::Local if is_of_network => ClusterKind::Netns,
         cluster => cluster,

@@ -40,7 +40,7 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::LogDiverged => (
             format!("Node {node} set aside a log that may hold acknowledged messages which {group} lacks: {detail}."),
-            "Save the messages with `ledgermq export`, then delete that directory.".to_owned(),
+            "Save the messages with `ledgermq export`, as the file `diverged` there says, then delete that directory.".to_owned(),
         ),
         Problem::HistoryConflict => (
             format!("The log of {group} on node {node} does not match that of its peers: {detail}."),
@@ -56,6 +56,31 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::RedundancyLost => (
             format!("Broker group {group} has {} and cannot tolerate another failure.", counted("healthy voter")),
             "Restore its other replicas before you stop any node.".to_owned(),
+        ),
+        Problem::ZoneCritical => (
+            format!("Broker group {group} would lose its quorum with the loss of zone {}.", detail.replace(", ", " or ")),
+            "Start its stopped nodes. If all are up, move replicas with `ledgermq admin cluster replace-node` until \
+             each zone has less than half of them."
+                .to_owned(),
+        ),
+        Problem::ZoneMissing => (
+            format!("Node {node} has no zone, although other nodes have one."),
+            "Set `node.zone` in its configuration, and restart it.".to_owned(),
+        ),
+        Problem::ZoneConflict => (
+            format!("Node {node} has another `node.zone` than its entry in `[[nodes]]`: {detail}."),
+            "The first one counts. Correct the wrong one, and restart the node.".to_owned(),
+        ),
+        Problem::LeaderZoneEmpty => (
+            format!("Broker group {group} prefers a leader in zone {detail}, where it has no member."),
+            "Correct its `leader_zones`, or add a member in that zone. `ledgermq admin cluster zones` lists them."
+                .to_owned(),
+        ),
+        Problem::LeaderOutsideZone => (
+            format!("Node {node} leads broker group {group}, which prefers a leader in zone {detail}."),
+            "The leadership returns once a member there is healthy, unless it was transferred by hand or \
+             `balancer.enabled` is false."
+                .to_owned(),
         ),
         Problem::ReplicaClosed => (
             format!("The replica of {group} on node {node} is not open: {detail}."),

@@ -38,6 +38,7 @@ pub async fn check(cluster: &Cluster, request: wire::CheckHealthRequest) -> Resu
     let stalled: Vec<_> =
         findings.extract_if(.., |finding| finding.code == Problem::ReplicaStalled.code()).collect();
     findings.extend(of_status(&status, &stalled));
+    findings.extend(super::zones::findings(&status, &node.placement()));
     let has_leader = |name: &str| status.groups.iter().any(|group| group.name == name && group.leader != 0);
     // The leader of an older release is reported by its node.
     for (group, error) in survey.failures.iter().filter(|(_, error)| error.kind != ErrorKind::Unsupported) {

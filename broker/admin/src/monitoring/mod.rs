@@ -14,6 +14,7 @@ pub mod messages;
 pub mod permissions;
 mod survey;
 pub mod timeline;
+pub mod zones;
 
 use ledgermq_common::names::excerpt;
 use ledgermq_proto::admin as wire;

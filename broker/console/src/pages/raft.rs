@@ -19,14 +19,17 @@ use crate::widgets::{Tone, bar, card, pill, table};
 const LAG_NOTABLE_ENTRIES: u64 = 1_000;
 
 pub async fn show(page: &Page) -> Result<Reply> {
-    let status = page.admin.cluster_status(Default::default()).await?;
+    let (status, zones) = tokio::try_join!(
+        page.admin.cluster_status(Default::default()),
+        page.admin.show_zones(Default::default())
+    )?;
     let subtitle = page.t(
         "Each broker group replicates its log with Raft. A message is acknowledged when a majority has synced it.",
         "每个 Broker 组通过 Raft 复制日志，多数派副本刷盘后消息才会被确认。",
     );
     View::new(Section::Raft).subtitle(subtitle).live(1_000).show(html! {
-        @for group in &status.groups { (broker_group(page, group)) }
-        (card(page.t("Nodes", "节点"), "", nodes(page, &status)))
+        @for group in &status.groups { (broker_group(page, group, &zones)) }
+        (card(page.t("Nodes", "节点"), "", nodes(page, &status, &zones)))
     })
 }
 
@@ -63,7 +66,18 @@ fn has_leader(group: &Group) -> bool {
     group.replicas.iter().any(|replica| replica.node == group.leader && replica.reachable)
 }
 
-fn broker_group(page: &Page, group: &Group) -> Markup {
+fn name_with_zone(page: &Page, zones: &wire::Zones, node: u64) -> Markup {
+    let placed = zones.nodes.iter().find(|it| it.node == node && !it.zone.is_empty());
+    html! {
+        (node_name(page, node))
+        @if let Some(placed) = placed { " " span.muted title=(page.t("Zone", "可用区")) { "· " (placed.zone) } }
+    }
+}
+
+fn broker_group(page: &Page, group: &Group, zones: &wire::Zones) -> Markup {
+    let placed = zones.groups.iter().find(|it| it.group == group.name);
+    let critical = placed.iter().flat_map(|it| &it.critical_zones);
+    let preferred = placed.map(|it| it.leader_zones.join(", ")).filter(|zones| !zones.is_empty());
     let is_whole = group.replicas.iter().all(|replica| replica.reachable && replica.is_voter);
     let leader = group.replicas.iter().find(|replica| replica.node == group.leader);
     let voters = leader.map_or(0, |leader| leader.voters.len());
@@ -79,7 +93,7 @@ fn broker_group(page: &Page, group: &Group) -> Markup {
         @for replica in &group.replicas {
             @let (tone, name) = role(page, group, replica);
             tr data-node=(replica.node) {
-                td { (node_name(page, replica.node)) }
+                td { (name_with_zone(page, zones, replica.node)) }
                 td { (pill(tone, name)) }
                 @for value in [replica.term, replica.last_index, replica.flushed_index, replica.committed_index, replica.applied_index] {
                     td.n { @if replica.reachable { (format::count(value)) } @else { (NONE) } }
@@ -107,7 +121,9 @@ fn broker_group(page: &Page, group: &Group) -> Markup {
             header {
                 div.row {
                     h2 { (group.name) } (pill(tone, state))
+                    @for zone in critical { (pill(Tone::Warn, &tr!(page, "Quorum depends on zone {zone}", "多数派依赖可用区 {zone}"))) }
                     span.muted hidden[group.replicas.iter().all(|replica| !replica.reachable)] { (tr!(page, "Term {term} · feature level {level}", "任期 {term} · 特性级别 {level}", term = group.term, level = group.feature_level)) }
+                    @if let Some(preferred) = preferred { span.muted { (tr!(page, "Leader zones: {preferred}", "Leader 首选可用区：{preferred}")) } }
                 }
                 div.row { @if page.may(Intent::OperateCluster) { (group_actions(page, group)) } }
             }
@@ -187,11 +203,11 @@ fn group_actions(page: &Page, group: &Group) -> Markup {
     }
 }
 
-fn nodes(page: &Page, status: &wire::ClusterStatusResponse) -> Markup {
+fn nodes(page: &Page, status: &wire::ClusterStatusResponse, zones: &wire::Zones) -> Markup {
     let rows = html! {
         @for node in &status.nodes {
             tr {
-                td { (node_name(page, node.id)) }
+                td { (name_with_zone(page, zones, node.id)) }
                 td { (reachability(page, node.reachable)) }
                 td.mono { (node.client_address) }
                 td.mono { (node.peer_address) }

@@ -42,6 +42,7 @@ pub struct Listing {
     pub address: String,
     pub is_responsive: bool,
     pub is_draining: bool,
+    pub zone: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -80,8 +81,11 @@ impl Directory {
             let mut nodes = self.nodes.lock().clone();
             nodes.retain(|node, _| others.contains_key(node));
             let is_draining = self.router.drain().is_draining();
-            let own = Listing { address: self.address.clone(), is_responsive: true, is_draining };
+            let own = Listing { address: self.address.clone(), is_responsive: true, is_draining, zone: None };
             nodes.extend(caller.node().map(|node| (node, own)));
+            for (node, listing) in &mut nodes {
+                listing.zone = self.router.topology().zone(*node);
+            }
             let mut leaders = self.leaders.lock();
             for group in cluster.groups.keys() {
                 if let Leadership { term, leader: Some(leader) } = self.router.leaders().get(group) {

@@ -28,6 +28,10 @@ pub trait Topology: Send + Sync + 'static {
         false
     }
 
+    fn zone(&self, _node: NodeId) -> Option<String> {
+        None
+    }
+
     /// What is known here about a topic in one group, without asking anybody.
     fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge;
 

@@ -3,6 +3,7 @@
 //! | Kafka's | Is |
 //! |---|---|
 //! | broker | a node with `listen.kafka`; its id is the node id |
+//! | rack | the zone of the node |
 //! | leader of a partition | the Raft leader of its broker group; during an election the last one |
 //! | leader epoch | rises with the Raft term of that leader. Clients follow a new leader only if the epoch has risen |
 //! | controller and coordinator | the leader of the home group |
@@ -37,6 +38,7 @@ pub(crate) struct Broker {
     pub id: i32,
     pub host: String,
     pub port: i32,
+    pub rack: Option<String>,
 }
 
 /// The nodes of one broker group.
@@ -85,7 +87,10 @@ impl Front {
 impl Cluster {
     fn of(survey: &Survey) -> Option<Self> {
         let with_port: BTreeMap<NodeId, (Broker, &Listing)> = (survey.nodes.iter())
-            .filter_map(|(node, listing)| Some((*node, (Broker::at(*node, &listing.address)?, listing))))
+            .filter_map(|(node, listing)| {
+                let broker = Broker { rack: listing.zone.clone(), ..Broker::at(*node, &listing.address)? };
+                Some((*node, (broker, listing)))
+            })
             .collect();
         let responsive = || with_port.values().filter(|(_, listing)| listing.is_responsive);
         let (substitute, _) = responsive().min_by_key(|(_, listing)| listing.is_draining)?;
@@ -133,6 +138,7 @@ impl Broker {
             id: broker_id(node)?,
             host: host.trim_matches(['[', ']']).to_owned(),
             port: port.parse().ok()?,
+            rack: None,
         })
     }
 }

@@ -70,7 +70,7 @@ pub(crate) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         node_id: broker.id,
         host: broker.host,
         port: broker.port,
-        rack: None,
+        rack: broker.rack,
     });
     MetadataResponse {
         brokers: brokers.collect(),

@@ -14,8 +14,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::peers::admin_of;
-use crate::process::Node;
 use crate::process::stalls::Index;
+use crate::process::{ClusterMap, Node};
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_700);
 const CERTIFICATE_NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
@@ -49,6 +49,9 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(missing.map(|of| Finding { group: of.name, ..of_node(Problem::GroupMissing) }));
         let problem = hosted.group().history_problem().or_else(|| hosted.group().foreign_members());
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
+        if hosted.leads() {
+            findings.extend(of_leader_zones(&node.map(), hosted.id(), node.id().get()));
+        }
     }
     for (group, index, _) in node.stalls().stalled() {
         let (problem, stalled) = match index {
@@ -63,6 +66,12 @@ pub fn findings(node: &Node) -> Vec<Finding> {
             findings.push(Finding { group: group.name.clone(), ..of_node(Problem::MembersOutdated) });
         }
     }
+    let config = node.config();
+    let listed = config.nodes.iter().find(|entry| entry.id == config.node.id && !entry.zone.is_empty());
+    findings.extend(listed.filter(|entry| entry.zone != config.zone()).map(|entry| Finding {
+        detail: format!("{} / {}", config.zone(), entry.zone),
+        ..of_node(Problem::ZoneConflict)
+    }));
     let access = node.access_health();
     for (severity, problems) in [(Severity::Critical, access.reasons), (Severity::Warning, access.warnings)] {
         let finding =
@@ -82,6 +91,21 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         }));
     }
     findings
+}
+
+fn of_leader_zones(map: &ClusterMap, group: GroupId, leader: u64) -> Vec<Finding> {
+    let Some(group) = map.group(group) else { return Vec::new() };
+    let finding = |problem: Problem, node, zone: &String| Finding {
+        node,
+        group: group.name.clone(),
+        detail: zone.clone(),
+        ..problem.finding()
+    };
+    let has_member = |zone: &&String| group.members.iter().any(|member| map.zone_of(*member) == *zone);
+    let empty = group.leader_zones.iter().filter(|zone| !has_member(zone));
+    let better = group.leader_zones.iter().find(has_member).filter(|zone| *zone != map.zone_of(leader));
+    let outside = better.map(|zone| finding(Problem::LeaderOutsideZone, leader, zone));
+    empty.map(|zone| finding(Problem::LeaderZoneEmpty, 0, zone)).chain(outside).collect()
 }
 
 pub async fn of_peers(node: &Node) -> Vec<(u64, PeerReply<PeerHealth>)> {

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ledgermq_admin::node::{
-    self, BackupStream, Count, Counter, DrainAction, PeerHealth, PeerReply, Statistics,
+    self, BackupStream, Count, Counter, DrainAction, PeerHealth, PeerReply, Placement, Statistics,
 };
 use ledgermq_admin::{AdminService, Result};
 use ledgermq_common::GroupName;
@@ -72,6 +72,15 @@ impl node::Node for LocalNode {
 
     async fn cluster_status(&self) -> wire::ClusterStatusResponse {
         status::cluster(&self.node).await
+    }
+
+    fn placement(&self) -> Placement {
+        let map = self.node.map();
+        let zoned = map.nodes.iter().filter(|node| !node.zone.is_empty());
+        Placement {
+            zones: zoned.map(|node| (node.id, node.zone.clone())).collect(),
+            leader_zones: map.groups.iter().map(|group| (group.id, group.leader_zones.clone())).collect(),
+        }
     }
 
     async fn node_status(&self, with_state_digest: bool) -> Result<wire::NodeStatusResponse> {

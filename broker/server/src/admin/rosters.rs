@@ -7,7 +7,7 @@
 //! |---|---|
 //! | at its start, and when it has heard something new | at once |
 //! | while one of its replicas is closed, has no vote, or no leader that it knows | at every look |
-//! | otherwise, in case it was cut off at the time | every [`LOOKS_PER_EXCHANGE`] looks, if it knows a roster, or a group stands by or is hosted elsewhere |
+//! | otherwise, in case it was cut off at the time | every [`LOOKS_PER_EXCHANGE`] looks, if it knows a roster or a zone, or a group stands by or is hosted elsewhere |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -99,6 +99,7 @@ pub async fn keep_current(node: Arc<Node>) {
         }
         let may_change = !map.known.rosters.is_empty()
             || map.known.directory.is_some()
+            || map.nodes.iter().any(|entry| !entry.zone.is_empty())
             || map.groups.iter().any(|group| group.standby || !group.members.contains(&node.id().get()));
         if told.replace(version) != Some(version)
             || node.maps().is_unconfirmed()

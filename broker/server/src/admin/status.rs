@@ -70,7 +70,7 @@ pub fn node(node: &Node) -> NodeStatusResponse {
         groups,
         peer_tls: Some(peer_tls(node)),
         cluster: config.cluster.name.clone(),
-        addresses: own.map(|NodeEntry { id, peer, client, remoting }| NodeAddresses {
+        addresses: own.map(|NodeEntry { id, peer, client, remoting, .. }| NodeAddresses {
             id,
             peer,
             client,

@@ -90,7 +90,7 @@ impl Members {
 
 /// Of the nodes of a configuration.
 pub fn of_nodes<'a>(version: u64, nodes: impl Iterator<Item = &'a NodeEntry>) -> Roster {
-    let listed = |NodeEntry { id, peer, client, remoting }| RosterNode { id, peer, client, remoting };
+    let listed = |NodeEntry { id, peer, client, remoting, .. }| RosterNode { id, peer, client, remoting };
     let mut nodes: Vec<RosterNode> = nodes.cloned().map(listed).collect();
     nodes.sort_by_key(|node| node.id);
     Roster { version, nodes }

@@ -2,7 +2,8 @@
 //!
 //! The configuration says it until a group has a *roster* in its log. Nodes pass rosters on to each other
 //! (`admin::rosters`), and within one group identity the higher version counts (`known_groups`). The address of a
-//! node that the configuration names is always the configuration's, so that a machine can move.
+//! node that the configuration names is always the configuration's, so that a machine can move. A zone is what the
+//! node itself has reported, and otherwise the configuration's.
 //!
 //! The file `rosters` lets a node find its groups when none of the nodes in its configuration is left:
 //!
@@ -74,16 +75,28 @@ impl ClusterMap {
         let (mut nodes, mut groups) = (config.nodes.clone(), config.groups.clone());
         for roster in &known.rosters {
             let members = roster.nodes.iter().map(|node| node.id).collect();
-            let group =
-                GroupEntry { id: roster.group_id, name: roster.group.clone(), members, standby: false };
+            let group = GroupEntry {
+                id: roster.group_id,
+                name: roster.group.clone(),
+                members,
+                ..GroupEntry::default()
+            };
             match groups.iter_mut().find(|known| known.id == group.id) {
-                Some(known) => *known = group,
+                Some(known) => *known = GroupEntry { leader_zones: known.leader_zones.clone(), ..group },
                 None => groups.push(group),
             }
             for NodeAddresses { id, peer, client, remoting } in roster.nodes.iter().cloned() {
                 if nodes.iter().all(|known| known.id != id) {
-                    nodes.push(NodeEntry { id, peer, client, remoting });
+                    nodes.push(NodeEntry { id, peer, client, remoting, zone: String::new() });
                 }
+            }
+        }
+        for node in &mut nodes {
+            let reported = known.zones.get(&node.id).filter(|zone| !zone.is_empty());
+            if node.id == config.node.id {
+                config.zone().clone_into(&mut node.zone);
+            } else if let Some(reported) = reported {
+                node.zone.clone_from(reported);
             }
         }
         let were_members = &members_of(&config.groups) | &members_of(&groups);
@@ -105,6 +118,16 @@ impl ClusterMap {
 
     pub fn node(&self, id: u64) -> Option<&NodeEntry> {
         self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Empty if the node has none, or if it is not known.
+    pub fn zone_of(&self, node: u64) -> &str {
+        self.node(node).map_or("", |node| &node.zone)
+    }
+
+    /// The place of a node's zone in the `leader_zones` of a group. Other zones come after all of those.
+    pub fn leader_rank(&self, group: &GroupEntry, node: u64) -> usize {
+        group.leader_zones.iter().take_while(|zone| *zone != self.zone_of(node)).count()
     }
 
     pub fn group(&self, id: GroupId) -> Option<&GroupEntry> {
@@ -174,6 +197,8 @@ impl MapKeeper {
                     .insert(group, (identity, if is_hosted { Source::Replica } else { Source::Peer }));
             }
             known.directory = stored.directory;
+            known.zones = stored.zones;
+            known.zones.remove(&self.config.node.id);
             stored.rosters.into_iter().filter(|it| map.is_valid(it)).for_each(|it| known.set_roster(it));
         });
     }
@@ -319,6 +344,7 @@ impl MapKeeper {
             if let Some(list) = told.directory.clone() {
                 known.take_directory(list);
             }
+            known.merge_zones(&told, |node| node != self.config.node.id && map.node(node).is_some());
             // The recovered group may never have had a roster.
             let has_none = |group: u32| {
                 told.hosted.contains(&group)
@@ -336,7 +362,10 @@ impl MapKeeper {
     }
 
     pub fn report(&self) -> KnownGroups {
-        self.map().known.to_wire(&self.config.cluster.name)
+        let (mut report, own) = (self.map().known.to_wire(&self.config.cluster.name), self.config.zone());
+        report.sender = self.config.node.id;
+        report.zones.extend((!own.is_empty()).then(|| (report.sender, own.to_owned())));
+        report
     }
 
     /// Leaves out the groups that were restored or recovered: such a node may belong to their predecessor.

@@ -15,6 +15,8 @@ use ledgermq_proto::admin::{GroupList, GroupRecord, GroupState, Roster};
 use ledgermq_proto::forward::KnownGroups;
 use ledgermq_proto::raft::GroupIdentity;
 
+use crate::config::is_zone;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Replica,
@@ -39,6 +41,8 @@ pub struct Knowledge {
     pub identities: BTreeMap<u32, (GroupIdentity, Source)>,
     /// The newest list of the directory, once it has a removed group.
     pub directory: Option<GroupList>,
+    /// The zones that the nodes have reported, by node id. An empty one was withdrawn.
+    pub zones: BTreeMap<u64, String>,
 }
 
 /// Whether a roster that came with the identity `tagged` can be one of the group `own`. Older releases tag none.
@@ -63,6 +67,20 @@ impl Knowledge {
             identities: self.identities.iter().map(|(group, (identity, _))| (*group, *identity)).collect(),
             hosted: hosted.map(|(group, _)| *group).collect(),
             directory: self.directory.clone(),
+            zones: self.zones.clone(),
+            sender: 0,
+        }
+    }
+
+    /// Each node is the authority on its own zone. Hearsay is for the nodes that are down.
+    pub fn merge_zones(&mut self, told: &KnownGroups, is_wanted: impl Fn(u64) -> bool) {
+        if !told.zones.contains_key(&told.sender) && is_wanted(told.sender) {
+            self.zones.entry(told.sender).and_modify(String::clear);
+        }
+        for (node, zone) in told.zones.iter().filter(|(node, zone)| is_wanted(**node) && is_zone(zone)) {
+            if *node == told.sender || !self.zones.contains_key(node) {
+                self.zones.insert(*node, zone.clone());
+            }
         }
     }
 
@@ -157,7 +175,24 @@ mod tests {
         let (id, created_ms) = (restored_ms, restored_ms);
         let identity = GroupIdentity { id, origin: id, restored_ms, created_ms, ..GroupIdentity::default() };
         let rosters = [1, 2].map(|group_id| Roster { group_id, version: 7, ..Roster::default() }).into();
-        Knowledge { rosters, identities: [(1, (identity, source))].into(), directory: None }
+        Knowledge { rosters, identities: [(1, (identity, source))].into(), ..Knowledge::default() }
+    }
+
+    #[test]
+    fn only_a_node_itself_changes_or_withdraws_its_known_zone() {
+        let mut known = Knowledge::default();
+        for (sender, zones, expected) in [
+            (2, &[(3, "a"), (9, "a")][..], "a"),
+            (2, &[(3, "b")], "a"),
+            (3, &[(3, "not a zone")], "a"),
+            (3, &[(3, "c")], "c"),
+            (3, &[], ""),
+            (2, &[(3, "c")], ""),
+        ] {
+            let zones = zones.iter().map(|(node, zone)| (*node, (*zone).to_owned())).collect();
+            known.merge_zones(&KnownGroups { sender, zones, ..KnownGroups::default() }, |node| node < 9);
+            assert_eq!(known.zones, [(3, expected.to_owned())].into());
+        }
     }
 
     #[test]

@@ -199,7 +199,8 @@ fn refuse_data(root: &Path, groups: &Path) -> Result<(), RestoreError> {
 /// the new cluster never places a message without that group.
 fn activate_added_groups(maps: &MapKeeper, groups: &[(&GroupEntry, &GroupBackup)]) {
     let config = maps.config();
-    let addresses = |NodeEntry { id, peer, client, remoting }| NodeAddresses { id, peer, client, remoting };
+    let addresses =
+        |NodeEntry { id, peer, client, remoting, .. }| NodeAddresses { id, peer, client, remoting };
     let added = groups.iter().filter(|(entry, _)| entry.standby).map(|(entry, saved)| {
         let members = config.nodes.iter().filter(|node| entry.members.contains(&node.id));
         let mut nodes: Vec<_> = members.cloned().map(addresses).collect();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ledgermq_common::{ConsumerGroupName, GroupName, TopicName};
+use ledgermq_common::{ConsumerGroupName, GroupName, NodeId, TopicName};
 use ledgermq_edge::request::ConsumerGroupDescription;
 use ledgermq_edge::request::topology::{ClusterView, TopicKnowledge, Topology};
 use ledgermq_proto::raft::GroupIdentity;
@@ -39,6 +39,10 @@ impl Topology for BrokerTopology {
 
     fn is_removed(&self, group: &GroupName) -> bool {
         self.maps.map().known.removed().any(|removed| removed.name == group.as_str())
+    }
+
+    fn zone(&self, node: NodeId) -> Option<String> {
+        Some(self.maps.map().zone_of(node.get()).to_owned()).filter(|zone| !zone.is_empty())
     }
 
     fn identity(&self, group: &GroupName) -> Option<GroupIdentity> {

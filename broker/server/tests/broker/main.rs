@@ -53,3 +53,4 @@ mod trace;
 mod transaction_conflicts;
 mod transaction_steps;
 mod transactions;
+mod zones;

@@ -44,7 +44,7 @@ async fn start(nodes: usize) -> (Cluster, Client, Admin) {
         Cluster::start_with(nodes, |config| {
             config.topics.auto_create = false;
             let members = vec![nodes as u64];
-            config.groups.push(GroupEntry { id: 2, name: "h".to_owned(), members, standby: false });
+            config.groups.push(GroupEntry { id: 2, name: "h".to_owned(), members, ..GroupEntry::default() });
         })
     };
     let cluster = spawn_blocking(start).await.expect("a cluster");

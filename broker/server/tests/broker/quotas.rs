@@ -145,7 +145,12 @@ async fn send_as(
 fn two_groups_on_two_nodes() -> (Cluster, Operator) {
     let cluster = Cluster::start_with(2, |config| {
         config.groups[0].members = vec![1];
-        config.groups.push(GroupEntry { id: 2, name: "h".to_owned(), members: vec![2], standby: false });
+        config.groups.push(GroupEntry {
+            id: 2,
+            name: "h".to_owned(),
+            members: vec![2],
+            ..GroupEntry::default()
+        });
     });
     let operator = Operator::at(&cluster.nodes[1]);
     operator.create(TOPIC, MessageType::Normal);

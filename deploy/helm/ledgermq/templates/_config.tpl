@@ -40,7 +40,7 @@ lists; `toToml` would turn the whole numbers of a values file into floats.
 
 {{- range $section, $keys := deepCopy $values.config -}}
   {{- if has $section (list "node" "nodes" "groups" "advertise") -}}
-    {{- fail (printf "config.%s is set by the chart; use the values replicas and groups instead" $section) -}}
+    {{- fail (printf "config.%s is set by the chart; use the values replicas, zones and groups instead" $section) -}}
   {{- else if hasKey $config $section -}}
     {{- range $key, $value := $keys -}}
       {{- if hasKey (get $config $section) $key -}}
@@ -87,6 +87,9 @@ client = "{{ include "ledgermq.podHost" (list $ .) }}:8081"
 {{- if $values.rocketmq4.enabled }}
 remoting = "{{ include "ledgermq.remotingHost" $ }}:10911"
 {{- end }}
+{{- if le . (len ($values.zones | default list)) }}
+zone = {{ toRawJson (index $values.zones (sub . 1)) }}
+{{- end }}
 {{- end }}
 {{- range $index, $group := $values.groups }}
 
@@ -96,6 +99,9 @@ name = {{ toRawJson $group.name }}
 members = {{ toRawJson $ids }}
 {{- if $group.standby }}
 standby = true
+{{- end }}
+{{- with $group.leaderZones }}
+leader_zones = {{ toRawJson . }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -50,6 +50,7 @@ pub async fn run(
                 Feature::TwoGroups,
                 Feature::ThreeGroups,
                 Feature::OtherNodes,
+                Feature::Zones,
                 Feature::FourThreads,
                 Feature::Roles,
             ]
@@ -96,6 +97,9 @@ fn start(
         plan.brokers = 4;
         // Node 3 is in every group, so that it can be the survivor of a recovery.
         plan.members = (1..).zip([[1, 2, 3], [2, 3, 4], [1, 3, 4], [2, 3, 4]].map(Vec::from)).collect();
+    }
+    if features.contains(&Feature::Zones) {
+        plan.use_zones();
     }
     plan.tolerate_pauses();
     let cluster = Cluster::start(plan).context(match faulty_network {

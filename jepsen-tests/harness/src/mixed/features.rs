@@ -74,6 +74,8 @@ pub enum Feature {
     ThreeGroups,
     /// There are four nodes, and each broker group has another three of them.
     OtherNodes,
+    /// The nodes have three zones, and the leaders keep returning to one of them.
+    Zones,
     /// A restore goes to a time between two backups.
     PointInTime,
     /// Each broker has four worker threads instead of one.
@@ -118,7 +120,7 @@ pub enum Feature {
     Backups,
     /// The cluster is restored from a backup that lacks the last seconds.
     Restore,
-    /// The cluster is recovered from a survivor that lacks the last seconds.
+    /// The cluster is recovered from a survivor that lacks the last seconds. One other node keeps its disk.
     Recover,
     /// Brokers are killed, also during a command.
     Kills,

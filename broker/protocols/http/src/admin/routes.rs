@@ -131,6 +131,7 @@ routes! {
     GET "/v1/clients" list_clients;
 
     GET "/v1/cluster" cluster_status;
+    GET "/v1/cluster/zones" show_zones;
     PUT "/v1/cluster/groups/{broker_group=group}" add_group;
     POST "/v1/cluster/groups/{broker_group=group}/removal" remove_group;
     GET "/v1/cluster/groups/{broker_group=group}/removal" show_group_removal;

@@ -154,7 +154,7 @@ pub(crate) async fn describe_cluster(
         broker_id: of.id,
         host: of.host,
         port: of.port,
-        rack: None,
+        rack: of.rack,
     });
     let with_operations = request.include_cluster_authorized_operations;
     DescribeClusterResponse {

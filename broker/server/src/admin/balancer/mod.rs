@@ -1,7 +1,7 @@
 //! Balances the leaders of the broker groups over the nodes, without a coordinator (ADR 0084).
 //!
-//! A healthy node *offers* itself to the leaders of its groups, and a leader with at least two groups more transfers
-//! one. Each of the two takes part in one move at a time, so the counts that [`decision`] compares are current.
+//! A healthy node *offers* itself to the leaders of its groups, and a leader transfers one that prefers the
+//! zone of that node, or any if it has at least two groups more. Each of the two takes part in one move at a time, so the counts that [`decision`] compares are current.
 //! [`damping`] has the waits, and the transfers of operators.
 
 mod damping;
@@ -111,7 +111,7 @@ fn survey(node: &Node) -> Vec<Seen> {
     let groups = map.groups.iter().filter(|entry| !entry.standby);
     let mut groups = Vec::from_iter(groups.map(|entry| Seen {
         id: entry.id,
-        members: entry.members.clone(),
+        members: entry.members.iter().map(|member| (*member, map.leader_rank(entry, *member))).collect(),
         leader: None,
         may_move: false,
     }));
@@ -200,7 +200,7 @@ impl LeaderBalancer for Service {
 async fn give(node: &Node, offer: &LeaderOffer) -> Option<u32> {
     let (balancer, to) = (node.balancer(), NodeId(offer.node));
     let choose = || decision::accept(node.id().get(), &survey(node), offer).filter(|_| !node.is_stopping());
-    // The caller holds its own turn. Waiting only for a busier node rules out a cycle.
+    // The caller holds its own turn. Two nodes may each want a group of the other, so the wait is limited.
     choose()?;
     let _turn = timeout(TURN_TIMEOUT, balancer.turn.lock()).await.ok()?;
     let group = choose()?;

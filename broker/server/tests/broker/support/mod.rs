@@ -229,7 +229,7 @@ pub fn configs(nodes: usize, directory: &Path) -> Vec<BrokerConfig> {
             id: at as u64 + 1,
             peer: address(at * 3),
             client: address(at * 3 + 1),
-            remoting: String::new(),
+            ..NodeEntry::default()
         })
         .collect();
     entries
@@ -256,7 +256,7 @@ pub fn configs(nodes: usize, directory: &Path) -> Vec<BrokerConfig> {
                 id: 1,
                 name: "g".to_owned(),
                 members: entries.iter().map(|entry| entry.id).collect(),
-                standby: false,
+                ..GroupEntry::default()
             }];
             config
         })
