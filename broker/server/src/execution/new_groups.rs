@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::request::GroupResponse;
 use ledgermq_edge::request::consumption::InitOffsets;
-use ledgermq_state::{GroupMode, ResetId, TopicId};
+use ledgermq_state::{GroupMode, ResetProgress, TopicId};
 
 use super::coordinator::check_level;
 use super::hosted_group::{Ended, HostedGroup};
@@ -19,8 +19,6 @@ use super::offsets::{barrier, propose_reset};
 const CACHED_PERCENT: u64 = 40;
 /// What RocketMQ assumes where the size of the memory is unknown.
 const MEMORY_BYTES_DEFAULT: u64 = 24 << 30;
-/// The same for all members, so that only the first of several concurrent starts applies.
-const START_ID: ResetId = ResetId(u64::MAX);
 
 static CACHED_BYTES: LazyLock<u64> = LazyLock::new(|| {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -58,6 +56,6 @@ pub(super) async fn init_offsets(hosted: &HostedGroup, start: &InitOffsets) -> R
         let skips = start.from_end && (range.start > 0 || is_cold(hosted, topic.id, queue));
         queues.push((queue, QueueOffset(if skips { range.end.saturating_sub(1) } else { range.start })));
     }
-    propose_reset(hosted, &topic, group.id, queues, START_ID).await?;
+    propose_reset(hosted, &topic, group.id, queues, ResetProgress::START).await?;
     Ok(GroupResponse::Done)
 }

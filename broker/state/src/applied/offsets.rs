@@ -8,6 +8,7 @@
 //! | a [`SetOffset`], behind any commit or reset | the offset has another version: [`CommitOutcome::OfOtherVersion`] |
 //! | a commit, behind a reset | its client knows of another reset: [`CommitOutcome::OfOtherReset`]. One that says nothing of resets is held to the line above only |
 //! | a reset, behind its own repeat and what was committed since | its id is known: nothing moves |
+//! | the start of a new group, behind its first lease or commit | from feature level 4 on, nothing moves |
 //!
 //! From feature level 3 on, each commit and reset writes the record `OffsetVersion`: key `m` 32, consumer group u32,
 //! topic u32, queue u32; value log index u64, and perhaps the target u64 of a pending reset.
@@ -215,6 +216,12 @@ impl Applied {
             Some((queue.get(), offset.get().clamp(range.min, range.max)))
         };
         let moves: Vec<(u32, u64)> = command.queues.iter().filter_map(known).collect();
+        if command.id == ResetProgress::START
+            && self.feature_level() >= features::OFFSETS_IN_NEW_QUEUES
+            && moves.iter().any(|(queue, _)| self.group_offset(group, topic, QueueId(*queue)).is_some())
+        {
+            return Ok(Answer::OffsetsSet(0));
+        }
         let answer = Answer::OffsetsSet(u32::try_from(moves.len()).unwrap_or(u32::MAX));
         if !moves.is_empty() {
             let mark = self.offsets.mark_at(self.applying_index);

@@ -42,6 +42,12 @@ pub struct ResetProgress {
     pub id: ResetId,
 }
 
+impl ResetProgress {
+    /// Positions a group that is new to the topic. It is the same for all members, so that only the first of several
+    /// concurrent starts applies.
+    pub const START: ResetId = ResetId(u64::MAX);
+}
+
 encoded_fields!(CommitOffset { consumer_group, topic, queue, offset, known });
 encoded_fields!(ResetProgress { consumer_group, topic, queues, id });
 encoded_fields!(SetOffset { commit, version });

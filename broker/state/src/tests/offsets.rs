@@ -92,6 +92,24 @@ fn a_committed_offset_is_remembered_and_lies_within_its_queue() {
     assert_eq!(bed.offset(), None, "a group made again starts afresh");
 }
 
+/// The leader proposes the start after it has found no offset, and a lease may be in the log by then.
+#[test]
+fn the_start_of_a_new_group_does_not_end_its_first_leases() {
+    for (level, is_leased, received_after) in [(4, true, 8), (4, false, 7), (3, true, 7)] {
+        let mut replica = Replica::at_first_level();
+        replica.propose(&Command::RaiseFeatureLevel(RaiseFeatureLevel { level: FeatureLevel::new(level) }));
+        let (topic, consumer_group) = (replica.topic("orders", 1), replica.group("billing"));
+        replica.send(topic, &Vec::from_iter((0..10).map(|number| message(0, &format!("id-{number}")))));
+        if is_leased {
+            assert_eq!(replica.receive(consumer_group, topic, 2, INVISIBLE_MS).len(), 2);
+        }
+        let (queues, id) = (vec![(QueueId(0), QueueOffset(3))], ResetProgress::START);
+        replica.propose(&Command::ResetProgress(ResetProgress { consumer_group, topic, queues, id }));
+        let received = replica.receive(consumer_group, topic, 10, INVISIBLE_MS);
+        assert_eq!(received.len(), received_after, "level {level}, leased: {is_leased}");
+    }
+}
+
 #[test]
 fn forbidden_topics_are_bounded_and_cleared_with_or_without_the_offsets() {
     let mut bed = bed(None);
