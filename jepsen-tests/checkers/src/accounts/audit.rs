@@ -129,6 +129,7 @@ impl Accounts {
                 && let copy = copy_after(arrival, arrivals).filter(|_| self.is_copied(message, name))
                 && arrival.sequence > copy.unwrap_or(consumed).sequence
                 && self.is_order_promised(&self.messages[earlier], message, subscriber)
+                && !self.is_uncovered(&self.messages[earlier], name, consumed.at, arrival.at)
             {
                 audit.add(Fault::Reordered, name, number, format!("it overtook message {earlier}"));
             }
@@ -190,6 +191,12 @@ impl Accounts {
     /// Every queue that has a key gets a copy of its tombstone.
     fn is_copied(&self, message: &Message, subscriber: &str) -> bool {
         message.body.is_empty() && self.changes_with(Effect::MovesKeys, message, subscriber).next().is_some()
+    }
+
+    /// Compaction may have hidden the message at `passed`. A lost tail undoes that, and rewinds the subscriber.
+    fn is_uncovered(&self, message: &Message, subscriber: &str, passed: Duration, arrived: Duration) -> bool {
+        let mut tails = self.changes_with(Effect::Ends(Reason::LostTail), message, subscriber);
+        message.is_compactable && tails.any(|tail| tail.overlaps(passed, arrived))
     }
 
     fn is_order_promised(&self, earlier: &Message, later: &Message, subscriber: &Subscriber) -> bool {

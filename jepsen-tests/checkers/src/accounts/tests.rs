@@ -61,6 +61,17 @@ fn redeliveries_pass_and_loss_copies_reordering_and_other_bytes_do_not() {
 }
 
 #[test]
+fn only_a_lost_tail_brings_back_a_message_that_compaction_had_hidden() {
+    for (is_compactable, lost_at, expected) in
+        [(true, 35, &[][..]), (true, 25, &[Fault::Reordered]), (false, 35, &[Fault::Reordered])]
+    {
+        let mut accounts = two_messages(|it| it.is_compactable = is_compactable);
+        accounts.change(Change::new(Effect::Ends(Reason::LostTail), None, at(lost_at)..at(lost_at + 1)));
+        assert_eq!(faults(accounts, "b@1 a@0 b@1"), expected);
+    }
+}
+
+#[test]
 fn a_delivery_that_is_not_consumed_stays_owed() {
     let mut accounts = two_messages(|_| {});
     accounts.deliver(0, Delivery { body: "b".into(), ..Delivery::default() }, false, at(25));
