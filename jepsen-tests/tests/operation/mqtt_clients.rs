@@ -150,3 +150,51 @@ async fn a_restored_cluster_has_the_sessions_wills_retained_messages_and_binding
     );
     new.passed().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_in_a_restored_broker_group_comes_before_its_new_messages() -> Result<()> {
+    if !has_tools()? {
+        return Ok(());
+    }
+    let backup = tempfile::tempdir()?;
+    let mut bed = Bed::stable(|plan| {
+        backups::of_new_name(plan);
+        (plan.brokers, plan.groups, plan.mqtt) = (1, 2, true);
+    })
+    .await?;
+    let address = bed.cluster.mqtt_address(Member::Broker(1))?.parse::<std::net::SocketAddr>()?;
+    let subscriber = |more: &str| {
+        let mut command = Command::new("mosquitto_sub");
+        command.args(
+            format!("-h 127.0.0.1 -p {} -q 1 -c -i offline -t plant/# {more}", address.port()).split(' '),
+        );
+        command
+    };
+    let streams = |bed: &Bed| {
+        let shown = bed.admin(&["mqtt", "session", "show", "offline"])?;
+        shown["cursors"].as_array().map(Vec::len).with_context(|| shown.to_string())
+    };
+    let send = async |access_points: String, body: &'static str, count| {
+        let producer = crate::connect(&access_points).await?.producer();
+        for _ in 0..count {
+            producer.send(ledgermq_client::Message::new("plant", body).tag("line").key("7")).await?;
+        }
+        anyhow::Ok(())
+    };
+    bed.admin(&["topic", "create", "plant", "--queues", "1", "--group", "group-2"])?;
+    bed.admin(&["mqtt", "bind", "plant"])?;
+    run(&mut subscriber("-E")).await?;
+    // More than one page.
+    send(bed.cluster.broker_access_points(), "old", 600).await?;
+    let before = streams(&bed)?;
+    backups::back_up(&bed, backup.path())?;
+    backups::empty(&mut bed, &[1])?;
+    backups::restore(&bed, backup.path(), &[])?;
+    backups::start(&mut bed, &[1]).await?;
+    eventually(async || (streams(&bed)? > before).then_some(()).context("the stream is not continued yet"))
+        .await?;
+    send(bed.cluster.broker_access_points(), "new", 1).await?;
+    let received = run(&mut subscriber("-C 601")).await?;
+    assert_eq!(received.lines().position(|line| line == "new"), Some(600));
+    bed.passed().await
+}

@@ -48,8 +48,25 @@ struct Reading {
     /// The messages below it arrived while the session was offline.
     backlog_end: u64,
     is_fetching: bool,
+    /// Where the stream ends, if it is closed.
+    closed_at: Option<u64>,
     /// With the offset at which the cursor continues after it.
     page: Option<Box<(Page, u64)>>,
+}
+
+impl Reading {
+    /// Whether it has messages left that come before those of `stream`, which continues its queue after a recovery.
+    fn precedes(&self, stream: &Stream) -> bool {
+        let own = &self.stream;
+        self.is_draining()
+            && self.closed_at <= Some(stream.first)
+            && (&own.group, own.topic_id, own.queue) == (&stream.group, stream.topic_id, stream.queue)
+            && own.id < stream.id
+    }
+
+    fn is_draining(&self) -> bool {
+        self.closed_at.is_some_and(|end| self.cursor < end)
+    }
 }
 
 /// Messages that were read for one connection.
@@ -137,6 +154,7 @@ impl Connection {
             self.streams.readings.push(Reading {
                 cursor: start(&stream).max(known.map(|reading| reading.cursor)).unwrap_or(0),
                 backlog_end: known.map_or(0, |reading| reading.backlog_end),
+                closed_at: bindings.closed_at(stream.id),
                 is_fetching: known.is_some_and(|reading| reading.is_fetching),
                 page: None,
                 stream,
@@ -148,14 +166,19 @@ impl Connection {
     /// Serves each stream once. Returns whether there may be more to send at once.
     pub(super) fn deliver_streams(&mut self) -> bool {
         let (count, mut has_more) = (self.streams.readings.len(), false);
+        let draining = |streams: &Streams| streams.readings.iter().filter(|of| of.is_draining()).count();
+        let draining_before = draining(&self.streams);
         for _ in 0..count {
             if !self.has_room() {
                 return false;
             }
             self.streams.turn = (self.streams.turn + 1) % count;
-            has_more |= self.deliver_stream(self.streams.turn);
+            let Streams { readings, turn, .. } = &self.streams;
+            if draining_before == 0 || !readings.iter().any(|other| other.precedes(&readings[*turn].stream)) {
+                has_more |= self.deliver_stream(self.streams.turn);
+            }
         }
-        has_more && self.has_room()
+        (has_more || (draining_before > 0 && draining(&self.streams) < draining_before)) && self.has_room()
     }
 
     fn deliver_stream(&mut self, at: usize) -> bool {
