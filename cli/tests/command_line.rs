@@ -297,9 +297,10 @@ fn a_url_an_ambiguous_unit_and_a_used_port_are_rejected_before_anything_happens(
     let (taken, dir) = (other_program.local_addr().unwrap(), tempfile::tempdir().unwrap());
     let dev = format!("dev --data {} --port-base {}", dir.path().display(), taken.port());
     for (line, expected) in [
-        ("admin backup --to s3://bucket/x", "not a URL"),
+        ("admin backup --to gs://bucket/x", "not a URL"),
         ("export --backup-to s3://bucket/x", "not a URL"),
-        ("restore --from s3://bucket/x", "not a URL"),
+        ("restore --from gs://bucket/x", "not a URL"),
+        ("restore --from s3://bucket/x --s3-endpoint http://127.0.0.1:1", "must be `env` or `file:PATH`"),
         ("admin topic set orders --retention 6M", "minutes or months"),
         (dev.as_str(), "choose another --port-base"),
     ] {

@@ -534,3 +534,26 @@ tests:
             exp_annotations:
               summary: "quota produce:user:alice has been rejecting sends for five minutes"
               description: "`ledgermq admin quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/quotas.md"
+
+  - name: an archive that falls behind raises one alert for its broker group
+    interval: 15s
+    input_series:
+      - series: 'ledgermq_archive_lag_seconds{cluster="bank", group="group-1", instance="broker-1:8083"}'
+        values: "0+15x40"
+      - series: 'ledgermq_archive_lag_seconds{cluster="bank", group="group-1", instance="broker-2:8083"}'
+        values: "0+14x40"
+      - series: 'ledgermq_archive_lag_seconds{cluster="bank", group="group-2", instance="broker-1:8083"}'
+        values: "5x40"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: LedgerMQArchiveBehind
+      - eval_time: 5m
+        alertname: LedgerMQArchiveBehind
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              cluster: bank
+              group: group-1
+            exp_annotations:
+              summary: "broker group group-1 has entries that are not archived after 5m 0s"
+              description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/archive.md"

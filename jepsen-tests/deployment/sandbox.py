@@ -54,7 +54,7 @@ def arguments(description: str | None) -> argparse.ArgumentParser:
     return parser
 
 
-def main(test: Callable[[], None]) -> None:
+def main(test: Callable[[], None], *, bridge: bool = True) -> None:
     """Starts this program again inside the namespaces, and runs `test` there."""
     require("unshare", "nsenter", "ip", "chroot")
     if "LEDGERMQ_SANDBOX" not in os.environ:
@@ -69,8 +69,10 @@ def main(test: Callable[[], None]) -> None:
     for name in ["logs", "tmp"]:
         (WORK / name).mkdir(parents=True)
     os.environ["TMPDIR"] = str(WORK / "tmp")
-    ip("link set lo up", "link add bridge0 address 02:00:00:00:00:09 type bridge")
-    ip(f"address add {BRIDGE_ADDRESS}/24 dev bridge0", "link set bridge0 up")
+    ip("link set lo up")
+    if bridge:
+        ip("link add bridge0 address 02:00:00:00:00:09 type bridge")
+        ip(f"address add {BRIDGE_ADDRESS}/24 dev bridge0", "link set bridge0 up")
     try:
         test()
     except BaseException as error:

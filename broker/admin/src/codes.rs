@@ -56,6 +56,8 @@ codes! {
     ReplicaStalled "replica_stalled",
     OperationStalled "operation_stalled",
     ReplicaIncomplete "replica_incomplete",
+    ArchiveFailing "archive_failing",
+    ArchiveBehind "archive_behind",
     NodeDraining "node_draining",
     DiskNearlyFull "disk_nearly_full",
     ClockSkew "clock_skew",
@@ -76,6 +78,8 @@ codes! {
     SettingInactive "setting_inactive",
     UpgradePending "upgrade_pending",
     LeaderOutsideZone "leader_outside_zone",
+    ArchiveGap "archive_gap",
+    ArchiveCurrent "archive_current",
     GroupStandby "group_standby",
     GroupLeaving "group_leaving",
     SingleReplica "single_replica",
@@ -165,6 +169,8 @@ impl Problem {
             | Self::SettingInactive
             | Self::UpgradePending
             | Self::LeaderOutsideZone
+            | Self::ArchiveGap
+            | Self::ArchiveCurrent
             | Self::GroupStandby
             | Self::GroupLeaving
             | Self::SingleReplica => Severity::Notice,

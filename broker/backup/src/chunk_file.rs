@@ -7,25 +7,33 @@
 //! | 12 | 4 | its crc32c |
 //! | 16 | *n* | the `content` of a `ledgermq.admin.v1.BackupChunk`; the next length follows |
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes};
+use ledgermq_common::limits::BACKUP_PIECE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
+use crate::store::{Pending, Store};
 
 const MAGIC: [u8; 8] = *b"LMQBACK1";
 const HEAD_BYTES: usize = 8;
+const CHUNK_BYTES_MAX: u64 = BACKUP_PIECE_BYTES_MAX as u64;
+/// Enough for an object of a series.
+const DOWNLOAD_BYTES_MAX: u64 = 12 << 20;
+const DOWNLOADS_MAX: usize = 32;
+const READ_AHEAD_BYTES: u64 = 32 << 20;
 
 /// Tells a file from one that is cut, and from any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seal {
     pub(crate) bytes: u64,
     /// Of the lengths and checksums of all chunks.
-    crc32c: u32,
+    pub(crate) crc32c: u32,
 }
 
 impl Seal {
@@ -35,6 +43,28 @@ impl Seal {
         self.bytes += (head.len() + content.len()) as u64;
         self.crc32c = crc32c::crc32c_append(self.crc32c, head);
     }
+}
+
+/// A file that is assembled in memory.
+pub(crate) struct ChunkBuffer {
+    pub(crate) content: Vec<Bytes>,
+    pub(crate) seal: Seal,
+}
+
+impl ChunkBuffer {
+    pub(crate) fn new() -> Self {
+        Self { content: vec![Bytes::from_static(&MAGIC)], seal: Seal::EMPTY }
+    }
+
+    pub(crate) fn push(&mut self, content: Bytes, crc32c: u32) {
+        let head = head_of(&content, crc32c);
+        self.seal.add(&head, &content);
+        self.content.extend([head.into(), content]);
+    }
+}
+
+fn head_of(content: &[u8], crc32c: u32) -> Vec<u8> {
+    [u32::try_from(content.len()).unwrap_or(u32::MAX).to_le_bytes(), crc32c.to_le_bytes()].concat()
 }
 
 pub(crate) struct ChunkWriter {
@@ -53,8 +83,7 @@ impl ChunkWriter {
     }
 
     pub(crate) fn write(&mut self, content: &[u8], crc32c: u32) -> Result<(), BackupError> {
-        let len = u32::try_from(content.len()).map_err(BackupError::at(&self.path))?;
-        let head = [len.to_le_bytes(), crc32c.to_le_bytes()].concat();
+        let head = head_of(content, crc32c);
         self.written.add(&head, content);
         self.file
             .write_all(&head)
@@ -65,49 +94,88 @@ impl ChunkWriter {
     /// Syncs it and reads it back.
     pub(crate) fn finish(self) -> Result<Seal, BackupError> {
         self.file.sync_all().map_err(BackupError::at(&self.path))?;
-        ChunkReader::open(self.path, self.written)?.verify()?;
+        let key = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let folder = Store::directory(self.path.parent().unwrap_or(Path::new(".")));
+        ChunkReader::new(&folder, vec![StoredFile { key, seal: Ok(self.written) }]).verify()?;
         Ok(self.written)
     }
 }
 
-/// Shows no chunk that does not verify. As a [`Read`] it is the contents of the remaining chunks.
+/// A file, or an object in a bucket.
+#[derive(Debug, Clone)]
+pub(crate) struct StoredFile {
+    pub(crate) key: String,
+    /// The error says what is missing in its place.
+    pub(crate) seal: Result<Seal, String>,
+}
+
+impl StoredFile {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.seal.as_ref().map_or(0, |seal| seal.bytes)
+    }
+}
+
+/// Reads files one after the other, and yields no chunk that does not verify. As a [`Read`] it is the contents of the
+/// remaining chunks. Every call blocks.
 pub struct ChunkReader {
-    path: PathBuf,
-    file: File,
-    listed: Seal,
-    read: Seal,
+    store: Store,
+    files: Vec<StoredFile>,
+    /// The file that is being read, and what was read of it.
+    current: (usize, Option<Seal>),
+    /// The file and the byte at which the next download begins.
+    requested: (usize, u64),
+    /// Each with its length.
+    downloads: VecDeque<(u64, Pending<Result<Bytes, BackupError>>)>,
+    downloaded: Bytes,
     rest_of_chunk: Bytes,
 }
 
 impl ChunkReader {
-    pub(crate) fn open(path: PathBuf, listed: Seal) -> Result<Self, BackupError> {
-        let file = File::open(&path).map_err(BackupError::at(&path))?;
-        let mut reader = Self { path, file, listed, read: Seal::EMPTY, rest_of_chunk: Bytes::new() };
-        if reader.up_to(MAGIC.len() as u64)? != MAGIC {
-            return Err(BackupError::new(&reader.path, "is damaged, or is not a backup file"));
+    pub(crate) fn new(store: &Store, files: Vec<StoredFile>) -> Self {
+        Self {
+            store: store.clone(),
+            files,
+            current: (0, None),
+            requested: (0, 0),
+            downloads: VecDeque::new(),
+            downloaded: Bytes::new(),
+            rest_of_chunk: Bytes::new(),
         }
-        Ok(reader)
     }
 
-    /// `None` at the end of a file that is whole.
+    /// `None` after the last file.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, BackupError> {
-        let head = self.up_to(HEAD_BYTES as u64)?;
-        if head.is_empty() && self.read == self.listed {
-            return Ok(None);
-        }
-        let mut fields = &head[..];
-        if let (Ok(len), Ok(crc32c)) = (fields.try_get_u32_le(), fields.try_get_u32_le()) {
-            let content = self.up_to(len.into())?;
-            if content.len() == len as usize && crc32c::crc32c(&content) == crc32c {
-                self.read.add(&head, &content);
-                return Ok(Some(content.into()));
+        while let Some(file) = self.files.get(self.current.0) {
+            let listed = file.seal.clone().map_err(|missing| self.error(missing))?;
+            let Some(mut read) = self.current.1 else {
+                if listed.bytes < MAGIC.len() as u64 || self.take(MAGIC.len())? != MAGIC[..] {
+                    return Err(self.error("is damaged, or is not a backup file"));
+                }
+                self.current.1 = Some(Seal::EMPTY);
+                continue;
+            };
+            if read == listed {
+                self.current = (self.current.0 + 1, None);
+                continue;
             }
+            if let Some(left) = listed.bytes.checked_sub(read.bytes + HEAD_BYTES as u64) {
+                let head = self.take(HEAD_BYTES)?;
+                let (len, crc32c) = (head.slice(..4).get_u32_le(), head.slice(4..).get_u32_le());
+                if u64::from(len) <= left.min(CHUNK_BYTES_MAX) {
+                    let content = self.take(len as usize)?;
+                    if crc32c::crc32c(&content) == crc32c {
+                        read.add(&head, &content);
+                        self.current.1 = Some(read);
+                        return Ok(Some(content));
+                    }
+                }
+            }
+            let (at, bytes) = (read.bytes, listed.bytes);
+            return Err(
+                self.error(format!("is damaged at byte {at} of {bytes}; use another copy of the file"))
+            );
         }
-        let (at, bytes) = (self.read.bytes, self.listed.bytes);
-        Err(BackupError::new(
-            &self.path,
-            format!("is damaged at byte {at} of {bytes}; use another copy of the file"),
-        ))
+        Ok(None)
     }
 
     pub(crate) fn verify(mut self) -> Result<(), BackupError> {
@@ -115,11 +183,40 @@ impl ChunkReader {
         Ok(())
     }
 
-    /// Grows as bytes come: a wrong length allocates no more than the file has.
-    fn up_to(&mut self, bytes: u64) -> Result<Vec<u8>, BackupError> {
-        let mut read = Vec::new();
-        (&self.file).take(bytes).read_to_end(&mut read).map_err(BackupError::at(&self.path))?;
-        Ok(read)
+    /// Names the file that is being read.
+    pub(crate) fn error(&self, reason: impl ToString) -> BackupError {
+        self.store.error(self.files.get(self.current.0).map_or("", |file| &file.key), reason)
+    }
+
+    /// The listed size of the current file has room for `len` more bytes.
+    fn take(&mut self, len: usize) -> Result<Bytes, BackupError> {
+        self.store.count_read(len as u64);
+        let mut joined = Vec::new();
+        while joined.len() + self.downloaded.len() < len {
+            joined.extend_from_slice(&std::mem::take(&mut self.downloaded));
+            self.request_more();
+            let (_, download) = self.downloads.pop_front().ok_or_else(|| self.error("is truncated"))?;
+            self.downloaded = download.wait()?;
+        }
+        let rest = self.downloaded.split_to(len - joined.len());
+        if joined.is_empty() {
+            return Ok(rest);
+        }
+        joined.extend_from_slice(&rest);
+        Ok(joined.into())
+    }
+
+    fn request_more(&mut self) {
+        while self.downloads.len() < DOWNLOADS_MAX
+            && self.downloads.iter().map(|(bytes, _)| bytes).sum::<u64>() < READ_AHEAD_BYTES
+            && let (number, from) = self.requested
+            && let Some(StoredFile { key, seal: Ok(seal) }) = self.files.get(number)
+        {
+            let to = seal.bytes.min(from + DOWNLOAD_BYTES_MAX);
+            self.downloads
+                .push_back((to - from, Pending::start(self.store.get_range(key, from..to, seal.bytes))));
+            self.requested = if to == seal.bytes { (number + 1, 0) } else { (number, to) };
+        }
     }
 }
 

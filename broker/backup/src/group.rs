@@ -1,13 +1,13 @@
-//! What a backup has of one broker group.
+//! What a backup or an archive has of one broker group: a start, and the log after it.
 
-use std::path::{Path, PathBuf};
-
+use ledgermq_proto::admin::BackupEntries;
+use ledgermq_proto::admin::backup_entries::Entry;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use crate::chunk_file::{ChunkReader, Seal};
-use crate::{BackupError, json_file};
+use crate::chunk_file::{ChunkReader, StoredFile};
+use crate::{Result, Store};
 
-const LIST: &str = "files.json";
 /// A log keeps the next segment ready, and a restore adds entries of its own.
 const SPARE_SEGMENTS: u64 = 2;
 
@@ -18,106 +18,155 @@ pub struct Point {
     pub taken_ms: u64,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct List {
-    pub(crate) id: u32,
-    pub(crate) name: String,
-    pub(crate) segment_bytes: u64,
-    pub(crate) roster_version: u64,
+/// A snapshot, or the first entry of the log.
+#[derive(Debug, Default)]
+pub(crate) struct Start {
+    pub(crate) next_index: u64,
     pub(crate) earliest: Point,
-    pub(crate) latest: Point,
-    pub(crate) files: Vec<ListedFile>,
+    pub(crate) snapshot: Vec<StoredFile>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ListedFile {
-    /// `None`: the snapshot.
-    pub(crate) segment: Option<u64>,
+#[derive(Debug)]
+pub(crate) struct LogFile {
+    pub(crate) file: StoredFile,
     pub(crate) last_index: u64,
-    pub(crate) last_chain: u64,
-    pub(crate) seal: Seal,
+    /// Of its last entry. `None` if the file is missing.
+    pub(crate) segment: Option<u64>,
+    /// Its entries were written before this time.
+    pub(crate) taken_ms: u64,
 }
 
 #[derive(Debug)]
 pub struct GroupBackup {
-    pub(crate) directory: PathBuf,
-    pub(crate) list: List,
+    pub(crate) store: Store,
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    pub(crate) segment_bytes: u64,
+    pub(crate) roster_version: u64,
+    pub(crate) latest: Point,
+    /// A cut with a greater term may belong to another history.
+    pub(crate) term: u64,
+    pub(crate) start: Start,
+    /// In the order of the log.
+    pub(crate) later_starts: Vec<Start>,
+    pub(crate) log: Vec<LogFile>,
 }
 
 impl GroupBackup {
-    /// Also opens a group that was removed from the cluster before the last run.
-    pub fn open(backup: &Path, id: u32) -> Result<Self, BackupError> {
-        let group = Self::open_or_empty(backup, id)?;
-        if group.list.latest == Point::default() {
-            return Err(BackupError::new(
-                &group.directory.join(LIST),
-                "is missing, or belongs to an unfinished backup; run the backup again",
-            ));
-        }
-        Ok(group)
-    }
-
-    pub(crate) fn open_or_empty(backup: &Path, id: u32) -> Result<Self, BackupError> {
-        let directory = backup.join(id.to_string());
-        let list = json_file::read(&directory.join(LIST))?.unwrap_or(List { id, ..List::default() });
-        Ok(Self { directory, list })
-    }
-
-    pub(crate) fn save(&self) -> Result<(), BackupError> {
-        json_file::write(&self.directory.join(LIST), json_file::FORMAT, &self.list)
-    }
-
     pub fn id(&self) -> u32 {
-        self.list.id
+        self.id
     }
 
     pub fn name(&self) -> &str {
-        &self.list.name
+        &self.name
     }
 
     pub fn segment_bytes(&self) -> u64 {
-        self.list.segment_bytes
+        self.segment_bytes
     }
 
     /// No roster in the log has a greater one.
     pub fn roster_version(&self) -> u64 {
-        self.list.roster_version
+        self.roster_version
     }
 
     /// Up to here the state may refer to messages that lay in front of the snapshot. Zero without a snapshot.
     pub fn earliest(&self) -> Point {
-        self.list.earliest
+        self.start.earliest
     }
 
     /// Of the last run that finished.
     pub fn latest(&self) -> Point {
-        self.list.latest
+        self.latest
     }
 
     pub fn bytes(&self) -> u64 {
-        self.list.files.iter().map(|file| file.seal.bytes).sum()
+        let snapshots = [&self.start].into_iter().chain(&self.later_starts).flat_map(|start| &start.snapshot);
+        snapshots.chain(self.log.iter().map(|log| &log.file)).map(StoredFile::bytes).sum()
     }
 
     /// What snapshot and log take on a broker's disk.
     pub fn restored_bytes(&self) -> u64 {
-        let parts =
-            self.list.files.chunk_by(|one, next| one.segment == next.segment).filter_map(<[_]>::first);
-        let bytes = parts.map(|file| file.segment.map_or(file.seal.bytes, |_| self.segment_bytes()));
-        bytes.sum::<u64>() + SPARE_SEGMENTS * self.segment_bytes()
+        let segments = || self.log.iter().filter_map(|file| file.segment);
+        let count = segments().max().zip(segments().min()).map_or(0, |(last, first)| last - first + 1);
+        self.start.snapshot.iter().map(StoredFile::bytes).sum::<u64>()
+            + (count + SPARE_SEGMENTS) * self.segment_bytes
     }
 
-    pub fn snapshot_file(&self) -> Option<Result<ChunkReader, BackupError>> {
-        let first = self.list.files.first().filter(|file| file.segment.is_none())?;
-        Some(ChunkReader::open(self.path(0, None), first.seal))
+    /// Skips to the newest snapshot that is complete by that entry and by that time, and forgets all others.
+    pub fn start_before(&mut self, limit: Point) {
+        let is_usable =
+            |start: &Start| start.earliest.index <= limit.index && start.earliest.taken_ms <= limit.taken_ms;
+        if let Some(start) = std::mem::take(&mut self.later_starts).into_iter().rfind(is_usable) {
+            self.log.retain(|file| file.last_index >= start.next_index);
+            self.start = start;
+        }
     }
 
-    /// In the order of the log.
-    pub fn log_files(&self) -> impl Iterator<Item = Result<ChunkReader, BackupError>> {
-        let files = self.list.files.iter().enumerate().filter(|(_, file)| file.segment.is_some());
-        files.map(|(number, file)| ChunkReader::open(self.path(number, file.segment), file.seal))
+    pub fn snapshot_file(&self) -> Option<ChunkReader> {
+        (!self.start.snapshot.is_empty()).then(|| ChunkReader::new(&self.store, self.start.snapshot.clone()))
     }
 
-    pub(crate) fn path(&self, number: usize, segment: Option<u64>) -> PathBuf {
-        self.directory.join(format!("{number:08}.{}", if segment.is_some() { "log" } else { "snapshot" }))
+    /// Reads every byte of the snapshots that [`Self::snapshot_file`] does not return.
+    pub fn verify_later_snapshots(&self) -> Result<()> {
+        let files = self.later_starts.iter().flat_map(|start| start.snapshot.iter().cloned());
+        ChunkReader::new(&self.store, files.collect()).verify()
+    }
+
+    /// The log after the snapshot.
+    pub fn entries(&self) -> Entries {
+        Entries { chunks: self.log_files(0), next_index: Some(self.start.next_index) }
+    }
+
+    /// The end of the log, with at least the entries that were written after that time.
+    pub fn entries_since(&self, since_ms: u64) -> Entries {
+        Entries { chunks: self.log_files(since_ms), next_index: None }
+    }
+
+    /// The entries of the last file.
+    pub fn last_entries(&self) -> Entries {
+        let last = Vec::from_iter(self.log.last().map(|log| log.file.clone()));
+        Entries { chunks: ChunkReader::new(&self.store, last), next_index: None }
+    }
+
+    /// Whether [`Self::entries_since`] would read the whole log.
+    pub fn begins_after(&self, since_ms: u64) -> bool {
+        self.log.first().is_none_or(|file| file.taken_ms >= since_ms)
+    }
+
+    pub(crate) fn log_files(&self, since_ms: u64) -> ChunkReader {
+        let files = self.log.iter().skip_while(|file| file.taken_ms < since_ms);
+        ChunkReader::new(&self.store, files.map(|log| log.file.clone()).collect())
+    }
+}
+
+/// Yields consecutive entries, about a mebibyte at a time. It blocks.
+pub struct Entries {
+    chunks: ChunkReader,
+    next_index: Option<u64>,
+}
+
+impl Entries {
+    fn read(&mut self) -> Result<Option<Vec<Entry>>> {
+        let Some(chunk) = self.chunks.next_chunk()? else { return Ok(None) };
+        let unreadable = |_| self.chunks.error("contains data that this release cannot read");
+        let mut entries = BackupEntries::decode(chunk).map_err(unreadable)?.entries;
+        // A file can begin before the snapshot.
+        entries.retain(|entry| Some(entry.index) >= self.next_index);
+        for entry in &entries {
+            if let Some(expected) = self.next_index.filter(|expected| *expected != entry.index) {
+                return Err(self.chunks.error(format!("has entry {} in place of {expected}", entry.index)));
+            }
+            self.next_index = entry.index.checked_add(1);
+        }
+        Ok(Some(entries))
+    }
+}
+
+impl Iterator for Entries {
+    type Item = Result<Vec<Entry>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read().transpose()
     }
 }

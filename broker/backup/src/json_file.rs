@@ -3,17 +3,19 @@
 //! The checksum is that of the content without white space, its fields in the order of their declaration.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::BackupError;
+use crate::{BackupError, Store};
 
 pub(crate) const FORMAT: u32 = 1;
 /// Older releases must reject a backup with a cut, which they would ignore.
 pub(crate) const FORMAT_WITH_CUT: u32 = 2;
+/// The broker groups are stored as [series](crate::series).
+pub(crate) const FORMAT_WITH_SERIES: u32 = 3;
 
 #[derive(Serialize, Deserialize)]
 struct Sealed<T> {
@@ -27,35 +29,43 @@ struct Format {
     format: u32,
 }
 
-/// `None` if there is no such file.
-pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> Result<Option<T>, BackupError> {
-    let text = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(BackupError::at(path))?,
-    };
-    let damaged = |error: serde_json::Error| BackupError::new(path, format!("is damaged: {error}"));
+/// Returns the format too. `None` if there is no such file.
+pub(crate) async fn read<T: Serialize + DeserializeOwned>(
+    store: &Store,
+    key: &str,
+) -> Result<Option<(u32, T)>, BackupError> {
+    let Some(text) = store.get(key).await? else { return Ok(None) };
+    let damaged = |error: serde_json::Error| store.error(key, format!("is damaged: {error}"));
     let Format { format } = serde_json::from_slice(&text).map_err(damaged)?;
-    if !(FORMAT..=FORMAT_WITH_CUT).contains(&format) {
+    if !(FORMAT..=FORMAT_WITH_SERIES).contains(&format) {
         let reason = format!(
-            "has format {format}, but this release supports up to {FORMAT_WITH_CUT}; use the release that wrote it"
+            "has format {format}, but this release supports up to {FORMAT_WITH_SERIES}; use the release that wrote it"
         );
-        return Err(BackupError::new(path, reason));
+        return Err(store.error(key, reason));
     }
     let sealed: Sealed<T> = serde_json::from_slice(&text).map_err(damaged)?;
     if checksum(&sealed.content).map_err(damaged)? != sealed.crc32c {
-        return Err(BackupError::new(path, "is damaged: checksum mismatch"));
+        return Err(store.error(key, "is damaged: checksum mismatch"));
     }
-    Ok(Some(sealed.content))
+    Ok(Some((format, sealed.content)))
+}
+
+pub(crate) async fn put<T: Serialize>(store: &Store, key: &str, content: &T) -> Result<(), BackupError> {
+    let text = encode(FORMAT_WITH_SERIES, content).map_err(|error| store.error(key, error))?;
+    store.put(key, vec![text.into()], ()).await
+}
+
+fn encode<T: Serialize>(format: u32, content: &T) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec_pretty(&Sealed { format, content, crc32c: checksum(content)? })
 }
 
 /// Durable on return, and not before the names that its directory has now.
 pub(crate) fn write<T: Serialize>(path: &Path, format: u32, content: &T) -> Result<(), BackupError> {
     let write = || {
         let directory = File::open(path.with_file_name("."))?;
-        let sealed = Sealed { format, content, crc32c: checksum(content)? };
         let partial = path.with_extension("partial");
         let mut file = File::create(&partial)?;
-        file.write_all(&serde_json::to_vec_pretty(&sealed)?)?;
+        file.write_all(&encode(format, content)?)?;
         file.sync_all()?;
         directory.sync_all()?;
         fs::rename(partial, path)?;

@@ -1,7 +1,10 @@
-//! The files of a backup: written as a leader sends its log, read by `ledgermq restore`.
+//! Backups and archives: written as a leader sends its log, read by `ledgermq restore`.
+//!
+//! `backup.json` names the cluster, and for a backup its broker groups and their cut at the last run. An archive, and
+//! a backup in a bucket, store each broker group as [series]. A backup in a directory has the layout that all
+//! releases read:
 //!
 //! ```text
-//! DIR/backup.json                  the cluster, its broker groups, and their cut at the last run
 //! DIR/<group id>/files.json        the files below, with length and checksum, and where the log ends
 //! DIR/<group id>/00000000.snapshot where the log had lost its beginning at the first run
 //! DIR/<group id>/00000001.log      the entries of one segment, or those of it that a run found new
@@ -19,21 +22,33 @@
 //! | a second run in the same directory | refused while the first one lives |
 //! | a later format | refused by name |
 
+mod bucket;
 mod chunk_file;
 mod group;
 mod json_file;
+mod list;
 mod run;
+pub mod series;
+mod store;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::times::date_of;
 use serde::{Deserialize, Serialize};
 
+pub use bucket::BucketAccess;
 pub use chunk_file::ChunkReader;
-pub use group::{GroupBackup, Point};
+pub use group::{Entries, GroupBackup, Point};
 pub use run::{GroupRun, Run};
+use series::Series;
+use store::Pending;
+pub use store::Store;
 
 const CONTENTS: &str = "backup.json";
+
+type Result<T, E = BackupError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
@@ -52,13 +67,53 @@ impl BackupError {
     }
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// A backup in a directory.
+    Lists,
+    /// A backup in a bucket.
+    Series,
+    /// The series that the leaders write continuously.
+    Archive,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Contents {
     cluster: String,
     /// Those of the last run that finished.
     groups: Vec<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cut: Option<Cut>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_archive: bool,
+}
+
+impl Contents {
+    async fn read(store: &Store) -> Result<Option<(Self, Layout)>> {
+        Ok(json_file::read::<Self>(store, CONTENTS).await?.map(|(format, contents)| match format {
+            json_file::FORMAT_WITH_SERIES if contents.is_archive => (contents, Layout::Archive),
+            json_file::FORMAT_WITH_SERIES => (contents, Layout::Series),
+            _ => (contents, Layout::Lists),
+        }))
+    }
+
+    /// Fails if the store holds something else. Also returns whether the file exists.
+    async fn to_continue(store: &Store, cluster: &str, layout: Layout) -> Result<(Self, bool)> {
+        let Some((contents, found)) = Self::read(store).await? else {
+            let is_archive = layout == Layout::Archive;
+            return Ok((Self { cluster: cluster.to_owned(), is_archive, ..Self::default() }, false));
+        };
+        let kind = if found == Layout::Archive { "an archive" } else { "a backup" };
+        let reason = if contents.cluster != cluster {
+            format!("contains {kind} of cluster {}, not of {cluster}", contents.cluster)
+        } else if found != layout {
+            format!("contains {kind} in another layout")
+        } else {
+            return Ok((contents, true));
+        };
+        let place = if store.is_bucket() { "prefix" } else { "directory" };
+        Err(store.error("", format!("{reason}; use another {place}")))
+    }
 }
 
 /// Where the logs of all broker groups ended at one instant.
@@ -75,7 +130,9 @@ impl Cut {
     pub fn is_within<'a>(&self, groups: impl IntoIterator<Item = &'a GroupBackup>) -> bool {
         let reaches = |group: &&GroupBackup| {
             let range = group.earliest().index..=group.latest().index;
-            self.ends.get(&group.id()).is_some_and(|(_, index)| range.contains(index))
+            self.ends
+                .get(&group.id())
+                .is_some_and(|(term, index)| *term <= group.term && range.contains(index))
         };
         groups.into_iter().filter(reaches).count() == self.ends.len()
     }
@@ -85,30 +142,129 @@ impl Cut {
 #[derive(Debug)]
 pub struct Backup {
     pub cluster: String,
+    pub layout: Layout,
+    /// Those that were in service at the end, by id.
     pub groups: Vec<GroupBackup>,
-    /// `None` with one broker group, below feature level 4, and in an export.
+    /// Those that were removed from the cluster before.
+    pub removed: Vec<GroupBackup>,
+    /// Those that were in service at the end of an archive, and whose first upload had not finished.
+    pub lacking: Vec<u32>,
+    /// `None` with one broker group, below feature level 4, in an export, and in an archive, whose cuts are in its log.
     pub cut: Option<Cut>,
+    /// What is not used, or not there, although the rest can be restored.
+    pub warnings: Vec<String>,
 }
 
 impl Backup {
-    pub fn open(directory: &Path) -> Result<Self, BackupError> {
-        let contents: Option<Contents> = json_file::read(&directory.join(CONTENTS))?;
-        let contents = contents.filter(|contents| !contents.groups.is_empty()).ok_or_else(|| {
-            BackupError::new(
-                directory,
-                "contains no finished backup; create one with `ledgermq admin backup --to`",
-            )
-        })?;
-        let groups = contents.groups.iter().map(|id| GroupBackup::open(directory, *id));
-        Ok(Self { groups: groups.collect::<Result<_, _>>()?, cluster: contents.cluster, cut: contents.cut })
+    /// Blocks.
+    pub fn open(store: &Store) -> Result<Self> {
+        Self::open_at(store, None)
+    }
+
+    /// Of a broker group with several series, it takes the one for that time. Blocks.
+    pub fn open_at(store: &Store, until: Option<UnixMillis>) -> Result<Self> {
+        Pending::start(Self::read(store.clone(), until.map_or(u64::MAX, UnixMillis::get))).wait()
+    }
+
+    async fn read(store: Store, until_ms: u64) -> Result<Self> {
+        let unfinished = || {
+            store.error("", "contains no finished backup and no archive; name the place that has backup.json")
+        };
+        let (contents, layout) = Contents::read(&store).await?.ok_or_else(unfinished)?;
+        let Contents { cluster, groups: mut in_service, cut, .. } = contents;
+        let (mut found, mut warnings, mut newest_ms) = (Vec::new(), Vec::new(), 0);
+        let mut ids = group_ids(&store).await?;
+        ids.extend(&in_service);
+        ids.sort_unstable();
+        ids.dedup();
+        for id in ids {
+            if layout == Layout::Lists {
+                match list::open(&store, id).await {
+                    Err(error) if in_service.contains(&id) => return Err(error),
+                    group => found.extend(group),
+                }
+                continue;
+            }
+            let mut all = Series::all(&store, id).await?;
+            if let Some(newest) = all.last().filter(|series| !series.is_restorable()) {
+                warnings.push(format!(
+                    "{newest} is not used: its first upload is unfinished, or head.json is missing"
+                ));
+            }
+            all.retain(Series::is_restorable);
+            if let Some(head) = all.last().map(|series| &series.head)
+                && layout == Layout::Archive
+                && head.latest.taken_ms > newest_ms
+            {
+                (newest_ms, in_service) = (head.latest.taken_ms, head.groups.clone());
+            }
+            found.extend(choose(&all, until_ms, &mut warnings).await?);
+        }
+        let (groups, removed): (Vec<_>, _) =
+            found.into_iter().partition(|group| in_service.contains(&group.id));
+        in_service.retain(|id| groups.iter().all(|group| group.id != *id));
+        if groups.is_empty() && layout == Layout::Archive {
+            return Err(
+                store.error("", "the first upload to this archive has not finished; nothing can be restored")
+            );
+        }
+        if let Some(id) = in_service.first().filter(|_| layout == Layout::Series) {
+            return Err(store.error(&id.to_string(), "is missing; run the backup again"));
+        }
+        if groups.is_empty() {
+            return Err(unfinished());
+        }
+        Ok(Self { cluster, layout, groups, removed, lacking: in_service, cut, warnings })
+    }
+
+    /// The series that ended with a recovery or a gap, by broker group and time. Blocks.
+    pub fn ended_series(store: &Store) -> Result<Vec<GroupBackup>> {
+        let store = store.clone();
+        let read = async move {
+            let mut ended = Vec::new();
+            for id in group_ids(&store).await? {
+                let mut all = Series::all(&store, id).await?;
+                all.retain(Series::is_restorable);
+                all.pop();
+                for series in all {
+                    ended.push(series.to_backup(&mut Vec::new()).await?);
+                }
+            }
+            Ok(ended)
+        };
+        Pending::start(read).wait()
     }
 
     /// Reads every byte.
-    pub fn verify(&self) -> Result<(), BackupError> {
-        let mut files =
-            self.groups.iter().flat_map(|group| group.snapshot_file().into_iter().chain(group.log_files()));
-        files.try_for_each(|file| file?.verify())
+    pub fn verify(&self) -> Result<()> {
+        self.groups.iter().try_for_each(|group| {
+            group
+                .snapshot_file()
+                .into_iter()
+                .chain([group.log_files(0)])
+                .try_for_each(ChunkReader::verify)?;
+            group.verify_later_snapshots()
+        })
     }
+}
+
+async fn group_ids(store: &Store) -> Result<Vec<u32>> {
+    let mut ids: Vec<u32> = store.folders("").await?.iter().filter_map(|name| name.parse().ok()).collect();
+    ids.sort_unstable();
+    Ok(ids)
+}
+
+/// The series that was being written at that time. A later one may reach back further, but lack a recovery's lost tail.
+async fn choose(all: &[Series], until_ms: u64, warnings: &mut Vec<String>) -> Result<Option<GroupBackup>> {
+    let at = all.iter().rposition(|series| series.started_ms <= until_ms).unwrap_or(0);
+    let Some(series) = all.get(at) else { return Ok(None) };
+    let group = series.to_backup(warnings).await?;
+    if let Some(next) = all.get(at + 1).filter(|_| series.latest_ms() < until_ms) {
+        let [from, to] = [series.latest_ms(), next.started_ms].map(|at| date_of(UnixMillis(at)));
+        warnings
+            .push(format!("{}: that time is in a gap between two series, from {from} to {to}", group.name));
+    }
+    Ok(Some(group))
 }
 
 #[cfg(test)]

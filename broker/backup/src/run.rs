@@ -8,8 +8,10 @@ use ledgermq_proto::admin::{BackupChunk, BackupPiece, LogMark, ReadBackupRequest
 use rustix::fs::{FlockOperation, flock};
 
 use crate::chunk_file::ChunkWriter;
-use crate::group::{GroupBackup, ListedFile, Point};
-use crate::{BackupError, CONTENTS, Contents, Cut, json_file};
+use crate::group::{GroupBackup, Point};
+use crate::list::{List, ListedFile};
+use crate::store::Pending;
+use crate::{BackupError, CONTENTS, Contents, Cut, Layout, Store, json_file};
 
 pub struct Run {
     directory: PathBuf,
@@ -19,7 +21,8 @@ pub struct Run {
 
 /// Its part for one broker group: one request, and the stream that answers it.
 pub struct GroupRun {
-    group: GroupBackup,
+    store: Store,
+    list: List,
     /// Where the leader said that the stream ends.
     end: Option<Point>,
     open: Option<OpenFile>,
@@ -42,28 +45,20 @@ impl Run {
             }
             other => BackupError::new(directory, other),
         })?;
-        let contents = json_file::read(&directory.join(CONTENTS))?;
-        let contents = contents.unwrap_or_else(|| Contents {
-            cluster: cluster.to_owned(),
-            groups: Vec::new(),
-            cut: None,
-        });
-        if contents.cluster != cluster {
-            let reason = format!(
-                "contains a backup of cluster {}, not of {cluster}; use another directory",
-                contents.cluster
-            );
-            return Err(BackupError::new(directory, reason));
-        }
+        let (store, cluster) = (Store::directory(directory), cluster.to_owned());
+        let found =
+            Pending::start(async move { Contents::to_continue(&store, &cluster, Layout::Lists).await });
+        let (contents, _) = found.wait()?;
         Ok(Self { directory: directory.to_owned(), contents, _lock: lock })
     }
 
     /// Goes on behind the last file that is listed.
     pub fn group(&self, id: u32, name: &str) -> Result<GroupRun, BackupError> {
-        let mut group = GroupBackup::open_or_empty(&self.directory, id)?;
-        fs::create_dir_all(&group.directory).map_err(BackupError::at(&group.directory))?;
-        for (number, file) in group.list.files.iter().enumerate() {
-            let path = group.path(number, file.segment);
+        let (store, folder) = (Store::directory(&self.directory), self.directory.join(id.to_string()));
+        let mut list = Pending::start(List::read(store.clone(), id)).wait()?;
+        fs::create_dir_all(&folder).map_err(BackupError::at(&folder))?;
+        for (number, file) in list.files.iter().enumerate() {
+            let path = store.path(&list.key(number, file.segment));
             if !fs::metadata(&path).is_ok_and(|found| found.len() == file.seal.bytes) {
                 return Err(BackupError::new(
                     &path,
@@ -71,8 +66,8 @@ impl Run {
                 ));
             }
         }
-        name.clone_into(&mut group.list.name);
-        Ok(GroupRun { group, end: None, open: None })
+        name.clone_into(&mut list.name);
+        Ok(GroupRun { store, list, end: None, open: None })
     }
 
     /// Once the runs of all these groups have finished.
@@ -84,36 +79,32 @@ impl Run {
 
 impl GroupRun {
     pub fn request(&self) -> ReadBackupRequest {
-        let after = self
-            .group
-            .list
-            .files
-            .last()
-            .map(|file| LogMark { index: file.last_index, chain: file.last_chain });
-        ReadBackupRequest { group: self.group.list.name.clone(), after, only_by_this_node: false }
+        let after =
+            self.list.files.last().map(|file| LogMark { index: file.last_index, chain: file.last_chain });
+        ReadBackupRequest { group: self.list.name.clone(), after, only_by_this_node: false }
     }
 
     /// Of the files that are listed.
     pub fn bytes(&self) -> u64 {
-        self.group.bytes()
+        self.list.files.iter().map(|file| file.seal.bytes).sum()
     }
 
     pub fn take(&mut self, piece: BackupPiece) -> Result<(), BackupError> {
         match (piece.piece, self.end) {
-            (Some(Piece::Head(head)), None) if head.group_id == self.group.id() => {
-                self.group.list.segment_bytes = head.segment_bytes;
-                self.group.list.roster_version = head.roster_version;
+            (Some(Piece::Head(head)), None) if head.group_id == self.list.id => {
+                self.list.segment_bytes = head.segment_bytes;
+                self.list.roster_version = head.roster_version;
                 self.end = Some(Point { index: head.last_index, taken_ms: head.taken_ms });
                 Ok(())
             }
             (Some(Piece::Chunk(chunk)), Some(end)) => {
                 if chunk.segment.is_none() {
-                    self.group.list.earliest = end;
+                    self.list.earliest = end;
                 }
                 self.write(&chunk)
             }
-            _ => Err(BackupError::new(
-                &self.group.directory,
+            _ => Err(self.store.error(
+                &self.list.id.to_string(),
                 "the leader sent unexpected data; run the backup with the leader's release",
             )),
         }
@@ -124,25 +115,25 @@ impl GroupRun {
         let last = self.open.as_ref().map(|open| open.last).or(self.request().after);
         let end = self.end.filter(|end| last.is_some_and(|last| last.index >= end.index));
         let end = end.ok_or_else(|| {
-            BackupError::new(
-                &self.group.directory,
-                "the log was not received completely; run the backup again",
-            )
+            self.store
+                .error(&self.list.id.to_string(), "the log was not received completely; run the backup again")
         })?;
         self.close_file()?;
-        self.group.list.latest = end;
-        self.group.save()?;
-        Ok(self.group)
+        self.list.latest = end;
+        self.list.write(&self.store)?;
+        Ok(self.list.into_backup(self.store))
     }
 
     fn write(&mut self, chunk: &BackupChunk) -> Result<(), BackupError> {
         if self.open.as_ref().is_some_and(|open| open.segment != chunk.segment) {
             self.close_file()?;
-            self.group.save()?;
+            self.list.write(&self.store)?;
         }
         let mut writer = match self.open.take() {
             Some(open) => open.writer,
-            None => ChunkWriter::create(self.group.path(self.group.list.files.len(), chunk.segment))?,
+            None => {
+                ChunkWriter::create(self.store.path(&self.list.key(self.list.files.len(), chunk.segment)))?
+            }
         };
         writer.write(&chunk.content, chunk.crc32c)?;
         self.open = Some(OpenFile { writer, segment: chunk.segment, last: chunk.last.unwrap_or_default() });
@@ -157,7 +148,7 @@ impl GroupRun {
                 last_chain: last.chain,
                 seal: writer.finish()?,
             };
-            self.group.list.files.push(file);
+            self.list.files.push(file);
         }
         Ok(())
     }

@@ -25,11 +25,13 @@ fn back_up(directory: &Path, last_index: u64, pieces_max: usize) -> Result<(), B
     run.finish(vec![1], None)
 }
 
+fn open(directory: &Path) -> Result<Backup> {
+    Backup::open(&Store::directory(directory))
+}
+
 fn log_of(directory: &Path) -> String {
     let mut log = String::new();
-    for file in Backup::open(directory).unwrap().groups[0].log_files() {
-        file.unwrap().read_to_string(&mut log).unwrap();
-    }
+    open(directory).unwrap().groups[0].log_files(0).read_to_string(&mut log).unwrap();
     log
 }
 
@@ -39,7 +41,7 @@ fn a_run_that_ends_anywhere_spoils_nothing_and_the_next_one_goes_on() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         back_up(directory, 4, pieces).unwrap_err();
-        assert!(Backup::open(directory).unwrap_err().to_string().contains("no finished backup"));
+        assert!(open(directory).unwrap_err().to_string().contains("no finished backup"));
         back_up(directory, 4, usize::MAX).unwrap();
         back_up(directory, 9, pieces).unwrap_err();
         assert!(log_of(directory).starts_with("01234"));
@@ -60,12 +62,12 @@ fn every_wrong_byte_and_every_cut_is_found_and_its_file_named() {
         let cut = (0..whole.len()).map(|at| whole[..at].to_vec());
         for damaged in flipped.chain(cut).chain([another.clone()]) {
             fs::write(&path, damaged).unwrap();
-            let error = Backup::open(directory.path()).and_then(|backup| backup.verify()).unwrap_err();
+            let error = open(directory.path()).and_then(|backup| backup.verify()).unwrap_err();
             assert_eq!(error.path, path, "{error}");
         }
         fs::write(&path, whole).unwrap();
     }
-    Backup::open(directory.path()).unwrap().verify().unwrap();
+    open(directory.path()).unwrap().verify().unwrap();
 }
 
 #[test]

@@ -11,6 +11,7 @@
 //! | `[listen]`, `[advertise]` | sockets of this process, and the addresses others reach them at |
 //! | `[[nodes]]`, `[[groups]]` | all nodes of the cluster; all groups with their members |
 //! | `[storage]`, `[raft]` | disk and timing |
+//! | `[archive]` | the continuous copy in a bucket or a directory |
 //! | `[topics]`, `[consumer_groups]`, `[transactions]`, `[route]`, `[tls]` | what clients get |
 //! | `[peer_tls]` | how nodes know each other; nameservers have the same |
 //! | `[failover]` | how clients of RocketMQ 4 move to another node |
@@ -18,6 +19,7 @@
 //! | `[access]`, `[client_certificates]`, `[oidc]`, `[proxy_protocol]` | how clients are identified |
 
 mod access;
+mod archive;
 mod balancer;
 mod consumer_groups;
 mod failover;
@@ -40,6 +42,7 @@ use ledgermq_peers::{InvalidSetting, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessSection;
+pub use self::archive::ArchiveSection;
 pub use self::balancer::BalancerSection;
 pub use self::consumer_groups::ConsumerGroupsSection;
 pub use self::failover::FailoverSection;
@@ -63,9 +66,10 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 13] = [
+pub const SOURCES: [&str; 14] = [
     include_str!("lib.rs"),
     access::SOURCE,
+    archive::SOURCE,
     balancer::SOURCE,
     consumer_groups::SOURCE,
     failover::SOURCE,
@@ -91,6 +95,7 @@ pub struct BrokerConfig {
     pub listen: ListenSection,
     pub advertise: AdvertiseSection,
     pub storage: StorageSection,
+    pub archive: ArchiveSection,
     pub topics: TopicsSection,
     pub consumer_groups: ConsumerGroupsSection,
     pub transactions: TransactionsSection,
@@ -273,6 +278,7 @@ impl Default for BrokerConfig {
             listen: ListenSection::default(),
             advertise: AdvertiseSection::default(),
             storage: StorageSection::default(),
+            archive: ArchiveSection::default(),
             topics: TopicsSection::default(),
             consumer_groups: ConsumerGroupsSection::default(),
             transactions: TransactionsSection::default(),
@@ -423,6 +429,7 @@ impl BrokerConfig {
             }
         }
         self.validate_storage()?;
+        self.validate_archive()?;
         self.consumer_groups.validate()?;
         self.topics.validate(self.storage.segment_size_bytes)?;
         self.transactions.validate()?;

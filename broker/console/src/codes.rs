@@ -75,6 +75,24 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "Broker 组 {group} 的 Leader 是节点 {node}，不在首选可用区 {detail}。",
             "该可用区的成员恢复健康后 Leader 会自动迁回，除非曾手动转移，或 `balancer.enabled` 为 false。"
         ),
+        Problem::ArchiveFailing => texts!(
+            "节点 {node} 无法使用 {group} 的归档：{detail}。",
+            "请检查存储桶和 `[archive]`。Broker 会持续重试，并保留尚未归档的日志，直到磁盘将满。"
+        ),
+        Problem::ArchiveBehind => texts!(
+            "节点 {node} 上，{group} 最早的未归档日志已有 {time}。",
+            "如果不是首次上传，请确认 Leader 使用相同的 `[archive]`，归档目录由所有节点共享，且存储桶和 `archive.bytes_per_s` 跟得上日志的增长。"
+        ),
+        Problem::ArchiveGap => texts!(
+            "{group} 过去的部分时间点无法从归档恢复：{detail}。",
+            "最新的恢复点不受影响。这些时间点超出 `archive.retention_s` 后，此提示会消失。"
+        ),
+        Problem::ArchiveCurrent if *count == 0 => {
+            texts!("{group} 的日志已全部归档。", "`ledgermq restore --check` 可校验归档。")
+        }
+        Problem::ArchiveCurrent => {
+            texts!("{group} 最早的未归档日志已有 {time}。", "`ledgermq restore --check` 可校验归档。")
+        }
         Problem::ReplicaClosed => texts!(
             "节点 {node} 上 {group} 的副本未打开：{detail}。",
             "恢复和修复会自动进行。如果持续出现，请检查该节点的磁盘和日志。"

@@ -20,6 +20,11 @@ impl Cluster {
         set(&self.config_path(member), section, key, value.into())
     }
 
+    /// From their next start on, the brokers get this `--set` after all others.
+    pub fn override_setting(&mut self, assignment: String) {
+        self.plan.broker_settings.push(assignment);
+    }
+
     /// Signs the admin requests of this handle with these credentials. No configuration changes.
     pub fn set_administrator(&mut self, administrator: Credentials) {
         self.plan.administrator = Some(administrator);

@@ -56,11 +56,13 @@ enum Area {
     /// Manage nodes and replicas: status, leadership, membership.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Back up the running cluster to a directory. A later backup to the same directory is incremental.
+    /// Back up the running cluster to a directory or a bucket. A later backup to the same place is incremental.
     Backup {
-        /// Backup directory on this machine. `ledgermq restore` reads it.
-        #[arg(long, value_name = "DIR", value_parser = super::local_path::parser())]
+        /// Backup directory on this machine, or s3://BUCKET/PREFIX. `ledgermq restore` reads it.
+        #[arg(long, value_name = "DIR|URL", value_parser = super::bucket_args::location_parser())]
         to: PathBuf,
+        #[command(flatten)]
+        bucket: super::bucket_args::BucketArgs,
     },
     /// Manage consumer groups: settings, offsets, subscription conflicts.
     #[command(subcommand)]
@@ -201,7 +203,9 @@ pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
         Area::Audit(arguments) => admin_audit::run(&admin, arguments).await?,
         Area::Dlq(command) => admin_dead_letters::run(&admin, command, arguments.json).await?,
         Area::Cluster(command) => admin_cluster::run(&admin, command, arguments.yes).await?,
-        Area::Backup { to } => admin_backup::run(&admin, &to).await?,
+        Area::Backup { to, bucket } => {
+            admin_backup::run(&admin, &bucket.open(&to, &Default::default())?).await?
+        }
     };
     if arguments.json {
         output::line(&value)?;

@@ -29,6 +29,7 @@ mod admin_zones;
 mod bench;
 mod body;
 mod broker;
+mod bucket_args;
 mod config;
 mod connection;
 mod delivery_ends;

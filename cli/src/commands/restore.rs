@@ -1,25 +1,34 @@
-//! `ledgermq restore`: a backup into the data directory of a broker that has never run.
+//! `ledgermq restore`: a backup or an archive into the data directory of a broker that has never run.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use clap::Args;
-use ledgermq_backup::Backup;
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use ledgermq_backup::{Backup, GroupBackup, Layout, Store};
 use ledgermq_broker::BrokerConfig;
-use ledgermq_broker::process::restore::{self, Restored, Target, restore};
+use ledgermq_broker::process::restore::{self, Restored, Span, Target, restore};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
 use serde_json::{Value, json};
 
 use super::admin_backup::{contents, cut_line};
+use super::bucket_args::{self, BucketArgs};
 use super::time_args::moment;
 use crate::output;
 use crate::settings::{BROKER_ENV_PREFIX, SettingsArgs, load_settings};
 
+const BAR_INTERVAL: Duration = Duration::from_millis(200);
+/// Without a terminal, the progress is a line after this many of those intervals.
+const INTERVALS_PER_LINE: u32 = 50;
+
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Backup directory written by `ledgermq admin backup`. It is not modified.
-    #[arg(long, value_name = "DIR", value_parser = super::local_path::parser())]
+    /// Directory or s3://BUCKET/PREFIX of a backup or an archive. It is not modified. The bucket options default to
+    /// `[archive]` in the configuration.
+    #[arg(long, value_name = "DIR|URL", value_parser = bucket_args::location_parser())]
     from: PathBuf,
     /// Restore to this point in time: 2026-12-18T10:00 in UTC, 2h for two hours ago, or Unix time.
     #[arg(long, value_name = "TIME", value_parser = moment)]
@@ -27,7 +36,7 @@ pub struct RestoreArgs {
     /// Restore each broker group to its own end or time instead of a common cut. This can tear transactions.
     #[arg(long, conflicts_with = "check")]
     no_cut: bool,
-    /// Verify every byte of the backup and that no retained message is missing, without restoring.
+    /// Verify every byte and that no retained message is missing, and print the times that can be restored.
     #[arg(long, conflicts_with = "until")]
     check: bool,
     /// Restore even if retained messages are missing from the backup. Those messages are lost.
@@ -38,28 +47,112 @@ pub struct RestoreArgs {
     /// Print JSON instead of text.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    bucket: BucketArgs,
 }
 
 pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
-    let (text, value) = if arguments.check {
-        check(&arguments.from)?
+    let config: BrokerConfig = if arguments.check && !bucket_args::is_bucket(&arguments.from) {
+        BrokerConfig::default()
     } else {
-        let config: BrokerConfig = load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?;
-        let target = Target { until: arguments.until, ignores_cuts: arguments.no_cut };
-        told(&restore(&config, &arguments.from, target, arguments.allow_incomplete).await?)
+        load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?
     };
+    let from = arguments.bucket.open(&arguments.from, &config.archive)?;
+    let (stop, stopped) = mpsc::channel();
+    let watched = from.clone();
+    let progress = std::thread::spawn(move || show_progress(&watched, &stopped));
+    let result = if arguments.check {
+        check_live(&from)
+    } else {
+        let target = Target { until: arguments.until, ignores_cuts: arguments.no_cut };
+        let restored = restore(&config, &from, target, arguments.allow_incomplete).await;
+        restored.map(|restored| told(&restored)).map_err(Into::into)
+    };
+    drop(stop);
+    drop(progress.join());
+    let (text, value) = result?;
     output::line(if arguments.json { value.to_string() } else { text })?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn check(directory: &Path) -> anyhow::Result<(String, Value)> {
-    let backup = Backup::open(directory)?;
-    restore::check(&backup)?;
-    let (text, groups) = contents(&backup.groups);
-    let cut_ms = backup.cut.map(|cut| cut.at_ms);
-    let cut = cut_line(backup.groups.len(), cut_ms);
-    let text = format!("{text}{cut}\n\nthe backup of cluster {} is complete and intact", backup.cluster);
-    Ok((text, json!({ "cluster": backup.cluster, "groups": groups, "cut_ms": cut_ms })))
+/// Writes to standard error until the sender is dropped.
+fn show_progress(store: &Store, stopped: &mpsc::Receiver<()>) {
+    let template = "{elapsed_precise} [{wide_bar}] {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    let bar = ProgressBar::no_length().with_style(style.progress_chars("=> "));
+    for tick in (1_u32..).take_while(|_| stopped.recv_timeout(BAR_INTERVAL) == Err(RecvTimeoutError::Timeout))
+    {
+        let (read, total) = store.progress();
+        if total == 0 {
+            continue;
+        }
+        bar.set_length(total);
+        bar.set_position(read.min(total));
+        if bar.is_hidden() && tick.is_multiple_of(INTERVALS_PER_LINE) {
+            output::note(format_args!("read {} of {}", HumanBytes(read.min(total)), HumanBytes(total)));
+        }
+    }
+    bar.finish_and_clear();
+}
+
+/// Starts again if the leaders' retention has deleted what it was about to read.
+fn check_live(from: &Store) -> anyhow::Result<(String, Value)> {
+    let open = || {
+        let backup = restore::open(from, Target::default())?;
+        let ended = if backup.layout == Layout::Archive { Backup::ended_series(from)? } else { Vec::new() };
+        let starts = Vec::from_iter(backup.groups.iter().chain(&ended).map(GroupBackup::earliest));
+        anyhow::Ok((backup, ended, starts))
+    };
+    let (mut backup, mut ended, mut starts) = open()?;
+    loop {
+        let error = match check(from, &backup, &ended) {
+            Err(error) => error,
+            checked => return checked,
+        };
+        match open() {
+            Ok(now) if now.2 != starts => (backup, ended, starts) = now,
+            _ => return Err(error),
+        }
+        output::note("a part of the archive expired during the check; starting again");
+    }
+}
+
+fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result<(String, Value)> {
+    let is_archive = backup.layout == Layout::Archive;
+    let earlier = Vec::from_iter(backup.removed.iter().filter(|_| is_archive).chain(ended));
+    let all = || backup.groups.iter().chain(earlier.iter().copied());
+    backup.warnings.iter().for_each(output::note);
+    if let Some(id) = backup.lacking.first() {
+        anyhow::bail!(
+            "the first upload of the broker group with id {id} has not finished; `ledgermq doctor` says why"
+        );
+    }
+    from.expect(all().map(|saved| saved.bytes()).sum());
+    all().try_for_each(restore::check)?;
+    let Span { from_ms, to_ms, cut_ms, warning } = restore::span(backup)?;
+    if let Some(warning) = warning {
+        anyhow::bail!("every object is intact, but a restore would be incomplete: {warning}");
+    }
+    let ((mut text, groups), (earlier_text, earlier_groups)) =
+        (contents(&backup.groups), contents(earlier.iter().copied()));
+    text += &cut_line(backup.groups.len(), cut_ms);
+    if !earlier.is_empty() {
+        text += &format!("\n\nbefore a recovery, a gap or a removal:\n{earlier_text}");
+    }
+    let (kind, cluster) = (if is_archive { "archive" } else { "backup" }, &backup.cluster);
+    let first = match from_ms {
+        0 => "the creation of the cluster".to_owned(),
+        from_ms => date_of(UnixMillis(from_ms.next_multiple_of(1_000))),
+    };
+    text += &format!(
+        "\n\nit can be restored to any time from {first} to {}\nthe {kind} of cluster {cluster} is complete and intact",
+        date_of(UnixMillis(to_ms))
+    );
+    let value = json!({
+        "cluster": cluster, "groups": groups, "cut_ms": cut_ms, "from_ms": from_ms, "to_ms": to_ms,
+        "earlier": earlier_groups, "warnings": backup.warnings,
+    });
+    Ok((text, value))
 }
 
 fn told(restored: &[Restored]) -> (String, Value) {

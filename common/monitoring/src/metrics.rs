@@ -89,6 +89,12 @@ metrics! {
         gauge ledgermq_log_room_bytes(group) "Bytes that can still be appended to the log of this replica."
         gauge ledgermq_log_room_min_bytes(group) "Sends are rejected when less space than this is available."
     }
+    "Archive" {
+        gauge ledgermq_archive_lag_seconds(group)
+            "Age of the oldest entry that is not archived; 0 without one. Followers read it from the archive."
+        gauge ledgermq_archive_failing(group) "1 while this node's last use of the archive has failed."
+        gauge ledgermq_archive_gaps(group) "Periods within the retention that cannot be restored. Only on the leader."
+    }
     "Replication" {
         counter ledgermq_replica_repairs_total(group) "Logs set aside since the process started."
         gauge ledgermq_group_open(group) "1 while the replica is open; 0 while it opens or awaits repair."

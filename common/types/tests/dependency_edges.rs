@@ -44,7 +44,7 @@ const ALLOWED: &str = "
     testing: common client broker;
     postgres: client;
     bank: client postgres;
-    backup: proto;
+    backup: common proto;
     checkers: ;
     faultfs: ;
     faultnet: ;

@@ -25,7 +25,7 @@ const NEW_NAME: &str = "cluster.name=restored";
 
 /// What clients and operators see.
 #[derive(Debug, PartialEq)]
-struct Seen {
+pub struct Seen {
     messages: Vec<PulledMessage>,
     committed: Vec<Option<u64>>,
     queues_and_readers: Value,
@@ -34,7 +34,7 @@ struct Seen {
     digests: Vec<String>,
 }
 
-async fn look(bed: &Bed) -> Result<Seen> {
+pub async fn look(bed: &Bed) -> Result<Seen> {
     let client = connect(&bed.cluster.broker_access_points()).await?;
     let reader = client.pull_consumer(PullOptions::new("auditors"));
     let (mut messages, mut committed) = (Vec::new(), Vec::new());
@@ -79,7 +79,7 @@ async fn digests(node: &Client) -> Result<Vec<String>> {
 }
 
 /// Something of every kind. Answers the handles of delayed messages.
-async fn work(bed: &Bed) -> Result<Vec<String>> {
+pub async fn work(bed: &Bed) -> Result<Vec<String>> {
     for (topic, kind) in [("orders", "normal"), ("later", "delay"), ("halves", "transaction")] {
         bed.admin(&["topic", "create", topic, "--type", kind, "--queues", "2"])?;
     }

@@ -1,4 +1,4 @@
-//! The packages, the Helm chart and the nginx configuration of `deploy`. Each test is a program in
+//! The packages, the Helm chart and the nginx configuration of `deploy`, and archives in buckets. Each test is a program in
 //! `jepsen-tests/deployment` that runs in its own namespaces, and decides itself whether a missing tool is a failure.
 
 use std::io::Write as _;
@@ -12,7 +12,8 @@ const SKIPPED: i32 = 77;
 
 fn run(program: &str) -> Result<()> {
     let mut python = Command::new("python3");
-    python.arg("-B").arg(folder("deployment").join(program)).arg(binary()?);
+    let (file, options) = program.split_once(' ').unwrap_or((program, ""));
+    python.arg("-B").arg(folder("deployment").join(file)).arg(binary()?).args(options.split_whitespace());
     let output = python.output().context("running python3")?;
     let (steps, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     if output.status.code() == Some(SKIPPED) {
@@ -37,4 +38,24 @@ fn the_helm_chart_installs_grows_and_rolls_without_a_failed_send() -> Result<()>
 #[test]
 fn http_the_console_and_grpc_work_behind_nginx() -> Result<()> {
     run("nginx.py")
+}
+
+#[test]
+fn a_cluster_under_mixed_load_is_restored_from_a_bucket() -> Result<()> {
+    run("archive.py mixed")
+}
+
+#[test]
+fn the_commands_of_the_archive_manual_work() -> Result<()> {
+    run("archive.py manual")
+}
+
+#[test]
+fn no_fault_of_a_bucket_leaves_a_silent_gap() -> Result<()> {
+    run("archive.py faults")
+}
+
+#[test]
+fn a_bucket_that_stays_down_does_not_fill_the_disk() -> Result<()> {
+    run("archive.py full-disk")
 }

@@ -32,7 +32,7 @@ fn text(path: &Path) -> Result<&str> {
 }
 
 /// Every file below a directory, with its length and time of modification.
-fn files(directory: &Path) -> Result<BTreeMap<PathBuf, (u64, std::time::SystemTime)>> {
+pub fn files(directory: &Path) -> Result<BTreeMap<PathBuf, (u64, std::time::SystemTime)>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(directory)? {
         let (path, metadata) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;

@@ -1,6 +1,7 @@
 //! A cluster's first year, by the command line and with real processes: nodes come and go, broker groups are
 //! added, and a backup becomes a new cluster.
 
+mod archives;
 mod audit_log;
 mod backups;
 mod deployment;

@@ -24,10 +24,15 @@ impl Bootstrap {
     pub(super) async fn run(&self, nodes: BTreeMap<u64, Node>) -> Result<bool, String> {
         let first = nodes.keys().next().copied().unwrap_or_default();
         let is_first = first == *self.raft.node_id();
-        if !(self.options.auto_bootstrap || (is_first && self.history.has_bootstrap_permit().await)) {
+        let veto = self.options.veto.as_ref().and_then(|veto| veto.borrow().clone());
+        let veto =
+            veto.or((!self.options.auto_bootstrap).then(|| "cluster.auto_bootstrap is false".to_owned()));
+        if let Some(veto) = veto
+            && !(is_first && self.history.has_bootstrap_permit().await)
+        {
             return Err(format!(
-                "the data directories of all members are empty, and cluster.auto_bootstrap is false. If the group \
-                 had data, mount its volumes; to create a new group, run `ledgermq init` on node {first}"
+                "the data directories of all members are empty, and {veto}. If the group had data, mount its \
+                 volumes or restore it; to create a new group, run `ledgermq init` on node {first}"
             ));
         }
         // The first entry and the vote may still be on their way to the disk.

@@ -127,6 +127,8 @@ pub struct StartOptions {
     /// Blank members create a group by themselves. Otherwise the log directory of the one with the lowest id needs
     /// the file [`BOOTSTRAP_PERMIT`](crate::BOOTSTRAP_PERMIT).
     pub auto_bootstrap: bool,
+    /// While it has a reason, even `auto_bootstrap` needs that file.
+    pub veto: Option<tokio::sync::watch::Receiver<Option<String>>>,
     /// Becomes the time of creation of a new group.
     pub started_at: UnixMillis,
     /// The members that the operator has configured, including those that a roster has removed.
@@ -135,7 +137,7 @@ pub struct StartOptions {
 
 impl Default for StartOptions {
     fn default() -> Self {
-        Self { auto_bootstrap: true, started_at: UnixMillis::default(), configured: Vec::new() }
+        Self { auto_bootstrap: true, veto: None, started_at: UnixMillis::default(), configured: Vec::new() }
     }
 }
 

@@ -10,7 +10,7 @@
 //! | a full export would lack retained messages | [`ExportError::Incomplete`] |
 
 use bytes::{Bytes, BytesMut};
-use ledgermq_common::LogIndex;
+use ledgermq_common::{LogIndex, PhysicalOffset};
 
 use super::{Group, Inner};
 use crate::machine::SnapshotReader;
@@ -81,6 +81,11 @@ impl Group {
         // Read after the snapshot is chosen: by this entry the state refers to nothing in front of it.
         let last = self.inner.progress.applied().unwrap_or_default();
         Ok(Export { base, last, store, next })
+    }
+
+    /// Where the entry after `index` begins; `None` if the log does not have `index`. Blocks.
+    pub fn offset_after(&self, index: LogIndex) -> Result<Option<PhysicalOffset>, ReadError> {
+        Ok(self.inner.store.boundary_at(index)?.map(|boundary| boundary.next_physical_offset))
     }
 
     /// Fails if a new replica that is filled from this one would lack retained messages, as far as is known

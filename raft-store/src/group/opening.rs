@@ -180,7 +180,7 @@ pub(super) async fn open(
     let bootstrap =
         Bootstrap { raft: raft.clone(), history: Arc::clone(&history), replica: own.replica, options };
     // With other members, or with a permit to wait for, `joining` finds out whether the group is new.
-    if addresses.len() == 1 && bootstrap.options.auto_bootstrap {
+    if addresses.len() == 1 && bootstrap.options.auto_bootstrap && bootstrap.options.veto.is_none() {
         let nodes = addresses.into_iter().map(|(id, addr)| (id, Node { addr, replica: own.replica }));
         let begun = Runtime::scope(environment.seed, bootstrap.run(nodes.collect()));
         begun.await.map_err(|reason| OpenGroupError::Raft { reason })?;

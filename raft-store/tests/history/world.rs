@@ -138,7 +138,7 @@ impl World {
         let options = StartOptions {
             auto_bootstrap: self.auto_bootstrap,
             started_at: UnixMillis(seed),
-            configured: Vec::new(),
+            ..StartOptions::default()
         };
         let state = Arc::new(Recorder::default());
         let group = Group::open_with(config, state.clone(), environment, options).await.expect("opens");

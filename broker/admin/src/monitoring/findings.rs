@@ -82,6 +82,30 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
              `balancer.enabled` is false."
                 .to_owned(),
         ),
+        Problem::ArchiveFailing => (
+            format!("Node {node} cannot use the archive of {group}: {detail}."),
+            "Check the bucket and `[archive]`. The broker retries, and keeps the log that is not archived until its \
+             disk is nearly full."
+                .to_owned(),
+        ),
+        Problem::ArchiveBehind => (
+            format!("On node {node}, the oldest entry of {group} that is not archived is {} s old.", count / 1000),
+            "Unless this is the first upload, check that the group's leader has the same `[archive]`, that a \
+             directory is shared by all nodes, and that the bucket and `archive.bytes_per_s` keep up with the log."
+                .to_owned(),
+        ),
+        Problem::ArchiveGap => (
+            format!("Some past times of {group} cannot be restored from the archive: {detail}."),
+            "The latest point is not affected. This notice ends when those times leave `archive.retention_s`."
+                .to_owned(),
+        ),
+        Problem::ArchiveCurrent => (
+            match count {
+                0 => format!("Every entry of {group} is archived."),
+                _ => format!("The oldest entry of {group} that is not archived is {} s old.", count.div_ceil(1000)),
+            },
+            "`ledgermq restore --check` verifies the archive.".to_owned(),
+        ),
         Problem::ReplicaClosed => (
             format!("The replica of {group} on node {node} is not open: {detail}."),
             "Recovery and repair run by themselves. If this persists, check the node's disk and log.".to_owned(),

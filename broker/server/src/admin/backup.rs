@@ -51,40 +51,60 @@ impl AtLeader for ReadBackupRequest {
         if self.after.is_some_and(|mark| mark.index == u64::MAX) {
             return Err(Error::invalid_argument("after.index is out of range"));
         }
-        let taken_ms = node.clock().now().get();
-        confirm_leadership(hosted).await?;
-        let (group, after) =
-            (hosted.group().clone(), self.after.map(|mark| (LogIndex(mark.index), mark.chain)));
-        let export = tokio::task::spawn_blocking(move || group.export(after)).await;
-        let export =
-            export.map_err(|error| Error::internal(error.to_string()))?.map_err(|error| match error {
-                ExportError::Incomplete(reason) => {
-                    Error::failed_precondition(incomplete::rejection(node, &reason))
-                }
-                other => not_exported(other),
-            })?;
-        let head = BackupHead {
-            group_id: hosted.id().get(),
-            segment_bytes: hosted.group().segment_bytes(),
-            last_index: export.last.get(),
-            taken_ms,
-            roster_version: hosted.state().roster().map_or(0, |roster| roster.version),
-        };
-        let (pieces, stream) = mpsc::channel(PIECES_AHEAD);
-        let mut sender =
-            Sender { pieces, bytes_per_s: node.config().storage.catch_up_bytes_per_s, due: Instant::now() };
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) = sender.send_all(head, export) {
-                // Nobody hears it where the reader has gone.
-                drop(sender.pieces.blocking_send(Err(error)));
+        let copy = LogCopy::begin(node, hosted, self.after).await?.map_err(|error| match error {
+            ExportError::Incomplete(reason) => {
+                Error::failed_precondition(incomplete::rejection(node, &reason))
             }
-        });
-        Ok(ReceiverStream::new(stream).boxed())
+            other => not_exported(other),
+        })?;
+        Ok(copy.stream(hosted, node.config().storage.catch_up_bytes_per_s))
     }
 
     async fn there(leader: AdminClient<Channel>, request: Request<Self>) -> Result<BackupStream, Status> {
         let mut leader = leader.max_decoding_message_size(BACKUP_PIECE_BYTES_MAX);
         Ok(leader.read_backup(request).await?.into_inner().map_err(error_of).boxed())
+    }
+}
+
+/// What the leader had applied after an entry, when it last confirmed its leadership.
+pub(super) struct LogCopy {
+    pub(super) export: Export,
+    taken_ms: u64,
+}
+
+impl LogCopy {
+    pub(super) async fn begin(
+        node: &Node,
+        hosted: &HostedGroup,
+        after: Option<LogMark>,
+    ) -> Result<Result<Self, ExportError>> {
+        let taken_ms = node.clock().now().get();
+        confirm_leadership(hosted).await?;
+        let (group, after) = (hosted.group().clone(), after.map(|mark| (LogIndex(mark.index), mark.chain)));
+        let export = tokio::task::spawn_blocking(move || group.export(after)).await;
+        Ok(export
+            .map_err(|error| Error::internal(error.to_string()))?
+            .map(|export| Self { export, taken_ms }))
+    }
+
+    /// 0 bytes per second means unlimited.
+    pub(super) fn stream(self, hosted: &HostedGroup, bytes_per_s: u64) -> BackupStream {
+        let head = BackupHead {
+            group_id: hosted.id().get(),
+            segment_bytes: hosted.group().segment_bytes(),
+            last_index: self.export.last.get(),
+            taken_ms: self.taken_ms,
+            roster_version: hosted.state().roster().map_or(0, |roster| roster.version),
+        };
+        let (pieces, stream) = mpsc::channel(PIECES_AHEAD);
+        let mut sender = Sender { pieces, bytes_per_s, due: Instant::now() };
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = sender.send_all(head, self.export) {
+                // Nobody hears it where the reader has gone.
+                drop(sender.pieces.blocking_send(Err(error)));
+            }
+        });
+        ReceiverStream::new(stream).boxed()
     }
 }
 
@@ -141,7 +161,7 @@ impl Sender {
 fn not_exported(error: ExportError) -> Error {
     match error {
         ExportError::OtherHistory { .. } | ExportError::Released { .. } => Error::failed_precondition(
-            format!("{error}; keep this backup, and start a new one in an empty directory"),
+            format!("{error}; keep this backup, and start a new one in an empty directory or prefix"),
         ),
         // Clients retry INTERNAL until their deadline, and then report that no leader was reachable.
         ExportError::Incomplete(_) | ExportError::Read(_) | ExportError::Snapshot(_) => {

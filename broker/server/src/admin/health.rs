@@ -19,6 +19,8 @@ use crate::process::{ClusterMap, Node};
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_700);
 const CERTIFICATE_NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
+/// Beyond `archive.interval_ms`.
+const ARCHIVE_LAG_WARNING_MS: u64 = 55_000;
 
 pub fn findings(node: &Node) -> Vec<Finding> {
     let of_node = |problem: Problem| Finding { node: node.id().get(), ..problem.finding() };
@@ -51,6 +53,15 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
         if hosted.leads() {
             findings.extend(of_leader_zones(&node.map(), hosted.id(), node.id().get()));
+        }
+        if let Some(status) = node.archive().map(|archive| archive.status(hosted.id())) {
+            let of_archive = |problem, detail: &String| of_replica(problem, hosted.name(), detail.clone());
+            findings.extend(status.failure().map(|error| of_archive(Problem::ArchiveFailing, error)));
+            findings.extend(status.gaps.first().map(|gap| of_archive(Problem::ArchiveGap, gap)));
+            let is_behind = status.lag_ms > Some(node.config().archive.interval_ms + ARCHIVE_LAG_WARNING_MS);
+            let problem = if is_behind { Problem::ArchiveBehind } else { Problem::ArchiveCurrent };
+            let lag_ms = status.lag_ms.filter(|_| is_behind || hosted.leads());
+            findings.extend(lag_ms.map(|count| Finding { count, ..of_archive(problem, &String::new()) }));
         }
     }
     for (group, index, _) in node.stalls().stalled() {

@@ -2,6 +2,7 @@
 //! and its client connections. `ledgermq_admin` authorizes and audits every request before it arrives here.
 
 mod add_group;
+mod archiver;
 mod at_leader;
 mod backup;
 pub mod balancer;
@@ -33,6 +34,7 @@ use ledgermq_edge::Edge;
 use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 
+pub use self::archiver::keep_archive;
 pub use self::history::keep_history;
 pub use self::incomplete::needs_replacement;
 pub use self::statistics::Sampler;

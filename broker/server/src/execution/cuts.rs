@@ -24,6 +24,8 @@ const PAUSE_LIMIT_MIN: Duration = Duration::from_millis(100);
 /// Slow cuts are taken less often, so that few requests meet a pause.
 const INTERVAL_PER_PAUSE: u32 = 200;
 const STRETCHED_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A restore from an archive loses what came after the last cut.
+const ARCHIVED_INTERVAL_MAX: Duration = Duration::from_secs(4);
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
@@ -72,7 +74,9 @@ pub async fn keep_cuts(hosted: Weak<HostedGroup>, edge: Edge, interval: Duration
     let (is_periodic, interval) =
         if interval.is_zero() { (false, REMOVAL_CHECK_INTERVAL) } else { (true, interval) };
     loop {
-        tokio::time::sleep(interval.max((took * INTERVAL_PER_PAUSE).min(STRETCHED_INTERVAL_MAX))).await;
+        let is_archived = hosted.upgrade().is_some_and(|hosted| hosted.log_held_from.lock().is_some());
+        let stretched_max = if is_archived { ARCHIVED_INTERVAL_MAX } else { STRETCHED_INTERVAL_MAX };
+        tokio::time::sleep(interval.max((took * INTERVAL_PER_PAUSE).min(stretched_max))).await;
         let (Some(hosted), cluster) = (hosted.upgrade(), edge.topology().cluster()) else { return };
         let Some(cluster) = cluster else { continue };
         if home_of(&cluster).is_some_and(|home| home.id < hosted.id) {

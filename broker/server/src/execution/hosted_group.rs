@@ -141,6 +141,8 @@ pub struct HostedGroup {
     pub(super) timers_changed: Arc<Notify>,
     /// What the last look after the log found; old on a replica that leads no more.
     pub(super) last_look: Mutex<LastLook>,
+    /// Where the log that is not archived begins. `None` without an archive.
+    pub(crate) log_held_from: Mutex<Option<ledgermq_common::PhysicalOffset>>,
     /// A topic whose growth this broker group drives began to grow.
     pub(super) growth_began: Arc<Notify>,
     /// Turns true once, when the process begins to leave.
@@ -260,6 +262,7 @@ impl HostedGroup {
             leadership,
             begins,
             holds_requests: AtomicBool::new(false),
+            log_held_from: Mutex::default(),
             rotation: Rotation::default(),
             append_room: AppendRoom::default(),
             topic_changes: watch::Sender::new(0),
@@ -597,7 +600,7 @@ impl HostedGroup {
         }
     }
 
-    pub(super) fn term(&self) -> Term {
+    pub(crate) fn term(&self) -> Term {
         self.raft_leadership.borrow().term
     }
 }

@@ -5,7 +5,8 @@
 //! 1. expire: minimums of queues move past what their topics keep no longer;
 //! 2. carry: half messages and timers that alone hold old segments are stored once more at the end;
 //! 3. release: the oldest byte that is still referred to is written down. From then on every replica
-//!    purges its log and deletes its segments by itself (`raft-store`, `group/schedule`).
+//!    purges its log and deletes its segments by itself (`raft-store`, `group/schedule`). What is not archived
+//!    is released only on a nearly full disk.
 //!
 //! [Compaction](super::sealing) runs beside these steps.
 //!
@@ -40,6 +41,8 @@ const CARRY_LOOK_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// An opened batch that nobody reads leaves the cache after this time, or up to twice as long.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// The log is kept for the archive only while this many more segments of messages fit.
+const HOLD_ROOM_SEGMENTS: u64 = 4;
 /// Between two carrying entries.
 const CARRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -150,6 +153,12 @@ async fn look_once(hosted: &Arc<HostedGroup>, sizes: &mut QueueSizes) -> Result<
 }
 
 async fn release(hosted: &HostedGroup, below: PhysicalOffset) -> Result<(), Ended> {
+    // Sends matter more than the archive's past, and it gets a new start after a gap.
+    let held_from = *hosted.log_held_from.lock();
+    let room_min =
+        hosted.settings.log_room_min_bytes.saturating_add(HOLD_ROOM_SEGMENTS * hosted.group.segment_bytes());
+    let below =
+        held_from.filter(|_| hosted.group.room_bytes() >= room_min).map_or(below, |held| held.min(below));
     if below <= hosted.state.retention_view().released_below {
         return Ok(());
     }

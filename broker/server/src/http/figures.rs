@@ -45,6 +45,7 @@ pub fn expose(node: &Arc<Node>) -> String {
     }
     out.value(metrics::ledgermq_draining, u8::from(node.drain().is_draining()));
     expose_histories(node, &mut out);
+    expose_archive(node, &mut out);
     expose_remoting(node, &mut out);
     expose_web(node, &mut out);
     expose_kafka(node, &mut out);
@@ -91,6 +92,22 @@ pub fn expose(node: &Arc<Node>) -> String {
     out.value(metrics::ledgermq_open_to_everybody, u8::from(node.open_to_everybody().is_some()));
     out.value(metrics::ledgermq_long_polls, node.long_polls());
     out.into_text()
+}
+
+fn expose_archive(node: &Node, out: &mut Exposition) {
+    let Some(archive) = node.archive() else { return };
+    let statuses = of_replicas(node, |hosted| (hosted.leads(), archive.status(hosted.id())));
+    let lags =
+        statuses.iter().filter_map(|(group, (_, status))| Some((group.clone(), seconds(status.lag_ms?))));
+    out.by_label(metrics::ledgermq_archive_lag_seconds, Vec::from_iter(lags));
+    let mut family = out.family(metrics::ledgermq_archive_failing);
+    for (group, (_, status)) in &statuses {
+        family.sample(&[group.as_str()], u8::from(status.failure().is_some()));
+    }
+    let mut family = out.family(metrics::ledgermq_archive_gaps);
+    for (group, (_, status)) in statuses.iter().filter(|(_, (leads, _))| *leads) {
+        family.sample(&[group.as_str()], status.gaps.len());
+    }
 }
 
 fn expose_web(node: &Node, out: &mut Exposition) {

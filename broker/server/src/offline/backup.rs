@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use ledgermq_backup::{Backup, GroupBackup, GroupRun, Run};
+use ledgermq_backup::{Backup, GroupBackup, GroupRun, Run, Store};
 use ledgermq_common::LogIndex;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
@@ -50,7 +50,7 @@ pub fn write(source: &Source, to: &Path) -> Result<Written, OfflineError> {
         }
         runs.push(group);
     }
-    let earlier = Backup::open(to).map(|backup| backup.groups).unwrap_or_default();
+    let earlier = Backup::open(&Store::directory(to)).map(|backup| backup.groups).unwrap_or_default();
     let groups = plans.iter().zip(runs).map(|(plan, run)| plan.write(run)).collect::<Result<Vec<_>, _>>()?;
     let mut ids: Vec<u32> = earlier.iter().chain(&groups).map(GroupBackup::id).collect();
     ids.sort_unstable();

@@ -46,6 +46,7 @@ pub fn check_files(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
         first_administrator(config, &guard)?;
     }
     PeerTls::load(&config.peer_tls)?;
+    super::archive::Archive::open(&config.archive)?;
     let tls = &config.tls;
     if tls.mode != TlsModeSetting::Disabled && !tls.cert.is_empty() {
         let files =

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StartError;
+use super::archive::Archive;
 use super::closed_groups::ClosedGroups;
 use super::cluster_map::MapKeeper;
 use super::data_dir::DataDir;
@@ -41,6 +42,7 @@ pub struct Shared {
     pub data_dir: Arc<DataDir>,
     pub closed: Arc<ClosedGroups>,
     pub diverged: Arc<DivergedLogs>,
+    pub archive: Option<Arc<Archive>>,
     /// The runtime of Raft.
     pub raft: tokio::runtime::Handle,
 }
@@ -128,6 +130,7 @@ pub async fn open(
     let configured = config.nodes.iter().filter(|node| entry.members.contains(&node.id));
     let options = StartOptions {
         auto_bootstrap: config.cluster.auto_bootstrap,
+        veto: shared.archive.as_ref().map(|archive| archive.reset(id)),
         started_at: SystemClock.now(),
         configured: configured
             .map(|node| Member { node: NodeId(node.id), peer_addr: node.peer.clone() })

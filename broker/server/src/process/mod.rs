@@ -21,6 +21,7 @@
 
 mod access;
 mod announce;
+pub mod archive;
 mod closed_groups;
 mod cluster_map;
 mod data_dir;
@@ -131,6 +132,8 @@ pub enum StartError {
     RostersCopy { path: PathBuf, reason: String },
     #[error("tls: {0}")]
     Tls(String),
+    #[error("archive.url = {0}")]
+    Archive(#[from] ledgermq_backup::BackupError),
     #[error(transparent)]
     PeerTls(#[from] PeerTlsError),
     #[error(transparent)]
@@ -222,6 +225,7 @@ impl Broker {
         let peer_tls = PeerTls::load(&config.peer_tls)?;
         let admission = access::admission(&config, &guard)?;
         let front_config = front_config(&config)?;
+        let archive = archive::Archive::open(&config.archive)?.map(Arc::new);
         let data_dir = DataDir::claim(&config.storage.data_dir, &config.cluster.name, config.node_id())?;
         let data_dir = Arc::new(data_dir);
         restore::refuse_unfinished(&data_dir)?;
@@ -262,6 +266,7 @@ impl Broker {
             data_dir: Arc::clone(&data_dir),
             closed: Arc::clone(&closed),
             diverged: Arc::default(),
+            archive,
             raft: raft.handle(),
         });
         let peers = PeerServer::new();

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::access;
+use super::archive::Archive;
 use super::closed_groups::{Closed, ClosedGroups};
 use super::cluster_map::{ClusterMap, MapKeeper};
 use super::diverged_logs::DivergedLogs;
@@ -32,6 +33,7 @@ pub struct Node {
     executor: Arc<Executor>,
     closed: Arc<ClosedGroups>,
     diverged: Arc<DivergedLogs>,
+    archive: Option<Arc<Archive>>,
     incomplete: Mutex<BTreeMap<GroupName, String>>,
     stalls: Stalls,
     balancer: Balancer,
@@ -63,6 +65,7 @@ impl Node {
             executor,
             closed: Arc::clone(&shared.closed),
             diverged: Arc::clone(&shared.diverged),
+            archive: shared.archive.clone(),
             incomplete: Mutex::default(),
             stalls: Stalls::default(),
             balancer: Balancer::new(&shared.maps.config().balancer),
@@ -172,6 +175,10 @@ impl Node {
     /// The directories of diverged logs that the operator has not deleted yet.
     pub fn diverged_logs(&self) -> BTreeMap<GroupName, Vec<PathBuf>> {
         self.diverged.by_group()
+    }
+
+    pub fn archive(&self) -> Option<&Archive> {
+        self.archive.as_deref()
     }
 
     pub fn long_polls(&self) -> usize {

@@ -11,7 +11,8 @@
 //! | the process ends half-way | all lies in `restoring/`, on which no broker starts; the next restore begins anew |
 //! | the time is before the backup is whole | refused, naming the earliest |
 //!
-//! Every check comes before the first write, so a rejected restore leaves the data directory as it was.
+//! Every check comes before the first write, so a rejected restore leaves the data directory as it was. Only series
+//! are verified while they are written, so that a bucket is downloaded once.
 
 mod check;
 mod target;
@@ -22,13 +23,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_backup::{Backup, BackupError, GroupBackup};
+use ledgermq_backup::{Backup, BackupError, GroupBackup, Layout, Store};
 use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_common::times::date_of;
 use ledgermq_common::{FeatureLevel, GroupId, LogIndex, NodeId, PhysicalOffset, Term};
 use ledgermq_peers::{Connect as _, PeerTls};
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
-use ledgermq_proto::admin::{BackupBase, BackupEntries, NodeAddresses, Roster};
+use ledgermq_proto::admin::{BackupBase, NodeAddresses, Roster};
 use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_raft_store::EntryId;
 use ledgermq_raft_store::group::{Base, Founding, Import};
@@ -39,7 +40,7 @@ use prost::Message as _;
 
 pub use self::check::{Gap, check};
 use self::target::Limit;
-pub use self::target::Target;
+pub use self::target::{Span, Target, open, span};
 use super::StartError;
 use super::cluster_map::{self, MapKeeper};
 use super::data_dir::DataDir;
@@ -107,13 +108,21 @@ impl LogEnd {
 /// Writes what `config`'s node restores of the backup in `from`.
 pub async fn restore(
     config: &BrokerConfig,
-    from: &Path,
+    from: &Store,
     target: Target,
     allow_incomplete: bool,
 ) -> Result<Vec<Restored>, RestoreError> {
     config.validate().map_err(StartError::from)?;
-    let mut backup = Backup::open(from)?;
-    let limit = &Limit::choose(from, &mut backup, target)?;
+    if Path::new(&config.archive.url) == from.location() {
+        return Err(RestoreError::Refused(format!(
+            "archive.url = {} is the source of this restore, to which a restored cluster never writes. On all \
+             nodes, set it to a new prefix or directory, or to \"\" for a trial",
+            config.archive.url
+        )));
+    }
+    let mut backup = open(from, target)?;
+    let limit = &Limit::choose(&mut backup, target)?;
+    backup.warnings.iter().for_each(ledgermq_common::output::note);
     let cut_at = limit.cut.as_ref().map(|cut| UnixMillis(cut.at_ms));
     let mut groups = match_groups(config, &backup, target.until).map_err(RestoreError::Refused)?;
     let root = &config.storage.data_dir;
@@ -135,12 +144,11 @@ pub async fn restore(
             standby.push(entry.id);
         }
     }
-    let mut gaps = Vec::new();
-    for (_, saved) in &here {
-        match check::find_gap(saved, limit)? {
-            Some(gap) if !allow_incomplete => return Err(gap.into()),
-            gap => gaps.extend(gap),
-        }
+    let accept = |gap: &Option<Gap>| gap.clone().filter(|_| !allow_incomplete).map_or(Ok(()), Err);
+    let is_verified_first = backup.layout == Layout::Lists;
+    from.expect(here.iter().map(|(_, saved)| saved.bytes() * (1 + u64::from(is_verified_first))).sum());
+    for (_, saved) in here.iter().filter(|_| is_verified_first) {
+        accept(&check::find_gap(saved, limit)?)?;
     }
 
     let data_dir = DataDir::claim(root, &config.cluster.name, config.node_id())?;
@@ -160,12 +168,13 @@ pub async fn restore(
     let (maps, mut restored) = (MapKeeper::load(config), Vec::new());
     for (entry, saved) in &groups {
         let (node, mut end, is_standby) = (restored_on(entry), None, standby.contains(&entry.id));
-        let gap = gaps.iter().find(|gap| gap.group == entry.name).cloned();
+        let mut gap = None;
         if node == config.node.id {
             let directory = unfinished.join(entry.id.to_string());
             data_dir.create_durably(&directory.join("log"))?;
-            let (log_end, identity) =
-                write_log(config, entry, saved, &directory, limit, gap.as_ref(), is_standby).await?;
+            let (log_end, identity);
+            (log_end, identity, gap) = write_log(config, entry, saved, &directory, limit, is_standby).await?;
+            accept(&gap)?;
             end = Some(log_end);
             maps.note_replica(GroupId(entry.id), Some(identity));
             File::create(directory.join(NOT_REPLICATED))?.sync_all()?;
@@ -221,7 +230,7 @@ fn match_groups<'a>(
         let (id, name) = (saved.id(), saved.name());
         let entry = config.groups.iter().find(|entry| entry.id == id && entry.name == name);
         let entry =
-            entry.ok_or_else(|| format!("[[groups]] needs the backup's group {name} with id {id}"))?;
+            entry.ok_or_else(|| format!("[[groups]] needs the backup's group {name} with id {id}, and with standby = true if `add-group` added it"))?;
         // Only a roster in its log ends the standby of a group.
         if entry.standby && saved.roster_version() == 0 {
             return Err(format!(
@@ -283,9 +292,8 @@ async fn write_log(
     saved: &GroupBackup,
     directory: &Path,
     limit: &Limit,
-    gap: Option<&Gap>,
     is_standby: bool,
-) -> Result<(LogEnd, GroupIdentity), RestoreError> {
+) -> Result<(LogEnd, GroupIdentity, Option<Gap>), RestoreError> {
     let store = StoreConfig {
         segment_bytes: saved.segment_bytes(),
         ..StoreConfig::in_directory(directory.join("log"))
@@ -293,42 +301,47 @@ async fn write_log(
     let identity =
         Identity { cluster: config.cluster.name.clone(), group: GroupId(group.id), node: config.node_id() };
     let import = Import::begin(store, identity, Arc::new(RealDisk), base_of(saved)?).await?;
-    let mut level = match base_of(saved)? {
-        Some(base) => BrokerState::feature_level_of_snapshot(base.body)?,
-        None => FeatureLevel::FIRST,
+    let (mut level, log_start) = match base_of(saved)? {
+        Some(base) => {
+            (BrokerState::feature_level_of_snapshot(base.body)?, base.boundary.next_physical_offset)
+        }
+        None => (FeatureLevel::FIRST, PhysicalOffset(0)),
     };
-    let (mut end, mut initial_level) = (LogEnd::default(), None);
-    'log: for file in saved.log_files() {
-        let mut file = file?;
-        while let Some(chunk) = file.next_chunk()? {
-            let mut entries = Vec::new();
-            for entry in BackupEntries::decode(chunk)?.entries {
-                if !end.advance(&entry, saved, limit) {
-                    // A group that is newer than the target still gets the feature level at which it began.
-                    if end.at.get() == 0
-                        && let Some(Command::RaiseFeatureLevel(raise)) = check::short_command(&entry)
-                    {
-                        level = level.max(raise.level);
-                        initial_level = Some(Command::RaiseFeatureLevel(raise).encode(end.at));
-                    }
-                    import.append(&entries).await?;
-                    break 'log;
-                }
-                if let Some(Command::RaiseFeatureLevel(raise)) = check::short_command(&entry) {
+    let (mut end, mut initial_level, mut released) = (LogEnd::default(), None, PhysicalOffset(0));
+    'log: for chunk in saved.entries() {
+        let mut entries = Vec::new();
+        for entry in chunk? {
+            if !end.advance(&entry, saved, limit) {
+                // A group that is newer than the target still gets the feature level at which it began.
+                if end.at.get() == 0
+                    && let Some(Command::RaiseFeatureLevel(raise)) = check::short_command(&entry)
+                {
                     level = level.max(raise.level);
+                    initial_level = Some(Command::RaiseFeatureLevel(raise).encode(end.at));
                 }
-                entries.push(entry_from_wire(entry));
+                import.append(&entries).await?;
+                break 'log;
             }
-            import.append(&entries).await?;
+            match check::short_command(&entry) {
+                Some(Command::RaiseFeatureLevel(raise)) => level = level.max(raise.level),
+                Some(Command::ReleaseLog(release)) => released = released.max(release.below),
+                _ => {}
+            }
+            entries.push(entry_from_wire(entry));
+        }
+        import.append(&entries).await?;
+        if limit.ends_at(saved, end.index) {
+            break;
         }
     }
+    let gap = (released < log_start).then(|| Gap { group: saved.name().to_owned(), log_start });
     // A roster in the log names the nodes of the old cluster.
     let new_roster = (saved.roster_version() > 0 && !is_standby).then(|| {
         let nodes = config.nodes.iter().filter(|node| group.members.contains(&node.id));
         Command::SetRoster(roster::of_nodes(saved.roster_version() + 1, nodes)).encode(end.at)
     });
     // Gives the missing messages up. Otherwise no other member could join, and every read of one would fail.
-    let release = gap.map(|gap| Command::ReleaseLog(ReleaseLog { below: gap.log_start }).encode(end.at));
+    let release = gap.as_ref().map(|_| Command::ReleaseLog(ReleaseLog { below: log_start }).encode(end.at));
     let members = group.members.iter().copied().map(NodeId).collect();
     let import = import.with_founding(Founding { at: SystemClock.now(), members, is_repeat: false });
     let commands = initial_level
@@ -336,11 +349,11 @@ async fn write_log(
         .chain(recover::begin_history(level, end.at))
         .chain(new_roster)
         .chain(release);
-    Ok((end, import.finish(config.advertised_peer(), commands).await?))
+    Ok((end, import.finish(config.advertised_peer(), commands).await?, gap))
 }
 
 fn base_of(saved: &GroupBackup) -> Result<Option<Base>, RestoreError> {
-    let Some(mut file) = saved.snapshot_file().transpose()? else { return Ok(None) };
+    let Some(mut file) = saved.snapshot_file() else { return Ok(None) };
     let base = BackupBase::decode(file.next_chunk()?.unwrap_or_default())?;
     let boundary = SnapshotBoundary {
         id: EntryId { term: Term(base.term), index: LogIndex(base.index) },

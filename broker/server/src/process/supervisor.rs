@@ -126,6 +126,8 @@ impl Supervisor {
             tasks.spawn(held);
         }
         maps.note_replica(hosted.id(), hosted.group().identity());
+        // Before the first pass of retention.
+        *hosted.log_held_from.lock() = self.shared.archive.is_some().then(Default::default);
         self.peers.add(hosted.group());
         self.executor.add(Arc::clone(hosted));
         closed.opened(&self.name);
@@ -140,6 +142,7 @@ impl Supervisor {
         tasks.spawn(bury_exhausted(weak()));
         tasks.spawn(fire_timers(weak()));
         tasks.spawn(keep_retention(weak()));
+        tasks.spawn(admin::keep_archive(Arc::clone(&self.node), Arc::clone(hosted), self.edge.clone()));
         tasks.spawn(sweep_lite(weak()));
         tasks.spawn(sweep_consumer_groups(weak()));
         tasks.spawn(crate::execution::coordinate_partition_groups(weak(), self.edge.clone()));

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ledgermq_backup::{Backup, Run};
+use ledgermq_backup::{Backup, Run, Store};
 use ledgermq_broker::BrokerConfig;
 use ledgermq_broker::config::GroupEntry;
 use ledgermq_broker::process::restore::{self, RestoreError};
@@ -251,7 +251,9 @@ fn a_backup_that_lacks_retained_messages_is_detected_and_restored_only_on_reques
     let node = &mut cluster.nodes[0];
     runtime.block_on(back_up(node, &["g"], complete.path(), |_| {})).expect("a backup");
     runtime.block_on(back_up(node, &["g"], incomplete.path(), release_nothing)).expect("a backup");
-    let check = |directory: &Path| restore::check(&Backup::open(directory).expect("a backup"));
+    let check = |directory: &Path| {
+        restore::check(&Backup::open(&Store::directory(directory)).expect("a backup").groups[0])
+    };
     check(complete.path()).expect("complete");
     assert!(matches!(check(incomplete.path()), Err(RestoreError::Incomplete(_))));
 
@@ -259,14 +261,19 @@ fn a_backup_that_lacks_retained_messages_is_detected_and_restored_only_on_reques
     std::fs::remove_dir_all(&node.config.storage.data_dir).expect("deleted");
     let rejected = runtime.block_on(restore::restore(
         &node.config,
-        incomplete.path(),
+        &Store::directory(incomplete.path()),
         restore::Target::default(),
         false,
     ));
     assert!(matches!(rejected, Err(RestoreError::Incomplete(_))), "{rejected:?}");
     assert!(!node.config.storage.data_dir.exists(), "a rejected restore changes nothing");
     runtime
-        .block_on(restore::restore(&node.config, incomplete.path(), restore::Target::default(), true))
+        .block_on(restore::restore(
+            &node.config,
+            &Store::directory(incomplete.path()),
+            restore::Target::default(),
+            true,
+        ))
         .expect("restored");
     node.start();
     node.wait_ready();
@@ -291,15 +298,24 @@ fn a_restore_beside_running_members_changes_nothing_and_one_with_an_added_group_
     });
     let mut elsewhere = node.config.clone();
     elsewhere.storage.data_dir.set_file_name("elsewhere");
-    let rejected =
-        runtime.block_on(restore::restore(&elsewhere, backup.path(), restore::Target::default(), false));
+    let rejected = runtime.block_on(restore::restore(
+        &elsewhere,
+        &Store::directory(backup.path()),
+        restore::Target::default(),
+        false,
+    ));
     assert!(rejected.expect_err("a member runs").to_string().contains("node 1 runs"));
     assert!(!elsewhere.storage.data_dir.exists());
 
     node.shut_down();
     node.config = elsewhere;
     runtime
-        .block_on(restore::restore(&node.config, backup.path(), restore::Target::default(), false))
+        .block_on(restore::restore(
+            &node.config,
+            &Store::directory(backup.path()),
+            restore::Target::default(),
+            false,
+        ))
         .expect("restored");
     node.start();
     node.wait_ready();

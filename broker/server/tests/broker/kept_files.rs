@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ledgermq_backup::Store;
 use ledgermq_broker::BrokerConfig;
 use ledgermq_broker::offline::recover::Recovery;
 use ledgermq_broker::offline::{self, Source};
@@ -183,7 +184,12 @@ fn backups_exports_and_recovery_have_the_kept_messages_or_report_their_damage() 
     for backup in [&online, &stopped] {
         std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
         runtime
-            .block_on(restore::restore(&node.config, backup, restore::Target::default(), false))
+            .block_on(restore::restore(
+                &node.config,
+                &Store::directory(backup),
+                restore::Target::default(),
+                false,
+            ))
             .expect("restored");
         node.start();
         node.wait_ready();
@@ -216,7 +222,12 @@ fn offline_commands_find_the_kept_files_of_a_restored_log_and_report_missing_one
 
     std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
     runtime
-        .block_on(restore::restore(&node.config, &online, restore::Target::default(), false))
+        .block_on(restore::restore(
+            &node.config,
+            &Store::directory(&online),
+            restore::Target::default(),
+            false,
+        ))
         .expect("restored");
     assert_eq!(export(node, "later"), (bodies, Vec::new()));
     assert!(runtime.block_on(Recovery::plan(&node.config, &[])).is_ok());

@@ -81,6 +81,32 @@ groups:
           summary: "{{ $labels.instance }} set aside a log that diverged from broker group {{ $labels.group }}"
           description: "That log may contain the only copy of acknowledged messages. Export them, then delete log.diverged."
 
+      - alert: LedgerMQArchiveBehind
+        expr: max by (cluster, group) (ledgermq_archive_lag_seconds) > 120
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "broker group {{ $labels.group }} has entries that are not archived after {{ $value | humanizeDuration }}"
+          description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/archive.md"
+
+      - alert: LedgerMQArchiveFailing
+        expr: ledgermq_archive_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive of broker group {{ $labels.group }}"
+          description: "`ledgermq doctor` gives the reason: docs/archive.md"
+
+      - alert: LedgerMQArchiveGap
+        expr: max by (cluster, group) (ledgermq_archive_gaps) > 0 unless max by (cluster, group) (ledgermq_archive_gaps offset 1h) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "some past times of broker group {{ $labels.group }} cannot be restored from the archive"
+          description: "The latest point is not affected. `ledgermq doctor` names the gap: docs/archive.md"
+
       - alert: LedgerMQReplicaRolledBack
         expr: ledgermq_raft_rollbacks_total > 0 unless ledgermq_raft_rollbacks_total offset 15m == ledgermq_raft_rollbacks_total
         labels:

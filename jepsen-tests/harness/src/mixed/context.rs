@@ -89,6 +89,8 @@ pub struct Context {
     pub is_calm: AtomicBool,
     /// The cluster was recovered or restored.
     pub has_new_history: AtomicBool,
+    /// While it is set, the readers read nothing.
+    pub readers_pause: tokio::sync::watch::Sender<bool>,
     /// The topics that may have lost messages which an MQTT session was owed.
     pub topics_with_gaps: Mutex<Vec<Topic>>,
     /// Counts the deletions of topics. Readers that keep offsets hold it while they work, because an operator stops
@@ -123,6 +125,7 @@ impl Context {
             events: Mutex::default(),
             is_calm: AtomicBool::new(false),
             has_new_history: AtomicBool::new(false),
+            readers_pause: Default::default(),
             topics_with_gaps: Mutex::default(),
             deletions: RwLock::default(),
         })

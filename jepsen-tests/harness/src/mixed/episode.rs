@@ -26,10 +26,23 @@ const BROKER_SETTINGS: [&str; 5] = [
     "failover.drain_ms=500",
 ];
 
+#[derive(Clone)]
 pub struct Settings {
     pub binary: PathBuf,
     pub duration: Duration,
     pub timeout: Duration,
+    pub bucket: Option<String>,
+    pub bucket_settings: Vec<String>,
+}
+
+impl Settings {
+    /// The `archive.url` of the run in `dir` after that many restores.
+    pub fn archive(&self, dir: &Path, restores: u32) -> String {
+        match &self.bucket {
+            Some(bucket) => format!("{bucket}/{}-{restores}", dir.file_name().unwrap_or_default().display()),
+            None => dir.join(format!("archive-{restores}")).display().to_string(),
+        }
+    }
 }
 
 /// An error means that the cluster could not be set up. Any later failure is a violation in the accounts.
@@ -51,13 +64,14 @@ pub async fn run(
                 Feature::ThreeGroups,
                 Feature::OtherNodes,
                 Feature::Zones,
+                Feature::Archive,
                 Feature::FourThreads,
                 Feature::Roles,
             ]
             .into(),
         ),
     );
-    let mut operator = Operator::new(site, &context);
+    let mut operator = Operator::new(site, &context, settings.clone());
     operator.prepare().await.with_context(|| format!("cannot set up the cluster in {}", dir.display()))?;
     context.events.lock().clear();
     if let Err(error) = exercise(&mut operator, &context, settings).await {
@@ -100,6 +114,11 @@ fn start(
     }
     if features.contains(&Feature::Zones) {
         plan.use_zones();
+    }
+    if features.contains(&Feature::Archive) {
+        plan.broker_settings.push(format!("archive.url={}", settings.archive(dir, 0)));
+        plan.broker_settings.push("archive.check_interval_s=5".to_owned());
+        plan.broker_settings.extend_from_slice(&settings.bucket_settings);
     }
     plan.tolerate_pauses();
     let cluster = Cluster::start(plan).context(match faulty_network {

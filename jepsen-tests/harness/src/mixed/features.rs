@@ -78,6 +78,8 @@ pub enum Feature {
     Zones,
     /// A restore goes to a time between two backups.
     PointInTime,
+    /// The leaders archive their logs.
+    Archive,
     /// Each broker has four worker threads instead of one.
     FourThreads,
     /// Permissions come from roles.
@@ -120,6 +122,8 @@ pub enum Feature {
     Backups,
     /// The cluster is restored from a backup that lacks the last seconds.
     Restore,
+    /// All disks are lost. The archive restores everything but the last 15 s.
+    LostCluster,
     /// The cluster is recovered from a survivor that lacks the last seconds. One other node keeps its disk.
     Recover,
     /// Brokers are killed, also during a command.
@@ -171,6 +175,7 @@ impl Feature {
             ThreeGroups | OtherNodes => &[TwoGroups],
             RemoveGroup => &[ThreeGroups, AddGroup],
             PointInTime => &[Restore],
+            LostCluster => &[Archive],
             _ => &PROTOCOLS,
         }
     }

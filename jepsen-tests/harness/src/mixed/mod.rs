@@ -66,6 +66,12 @@ pub struct MixedArgs {
     /// After a failure, search this long for the smallest set of features that still fails. 0s skips the search.
     #[arg(long, default_value = "15m", value_parser = length_ms, value_name = "TIME")]
     shrink: u64,
+    /// Put the archives below this s3://BUCKET/PREFIX instead of into the directory of each run.
+    #[arg(long, value_name = "URL", requires = "bucket_set")]
+    bucket: Option<String>,
+    /// A setting of `[archive]` for that bucket, as in `endpoint=http://127.0.0.1:9000`. May be repeated.
+    #[arg(long, value_name = "KEY=VALUE", requires = "bucket")]
+    bucket_set: Vec<String>,
     /// Directory for `pairs.csv`, and for the logs and data of failed runs. `chaos-mixed-SEED` by default.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -105,6 +111,8 @@ impl MixedArgs {
             binary,
             duration: Duration::from_secs(self.duration),
             timeout: Duration::from_secs(self.timeout),
+            bucket: self.bucket.clone(),
+            bucket_settings: self.bucket_set.iter().map(|setting| format!("archive.{setting}")).collect(),
         })
     }
 

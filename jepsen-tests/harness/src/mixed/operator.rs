@@ -19,6 +19,7 @@ use ledgermq_faultnet::{Dice, Link};
 use tokio::time::sleep;
 
 use super::context::{Context, READER, Topic, WRITER, has_roles, has_users, password};
+use super::episode::Settings;
 use super::features::{self, Feature};
 use super::readers::lease_groups;
 use crate::operate::files;
@@ -32,6 +33,8 @@ const PROPAGATION: Duration = Duration::from_secs(1);
 const SHORT_RETENTION: Duration = Duration::from_secs(2);
 /// Longer than any writer repeats a send.
 const RETRY_WINDOW: Duration = Duration::from_secs(15);
+/// What a restore from the archive may lose.
+const ARCHIVE_LOSS: Duration = Duration::from_secs(15);
 
 /// Returns the steps with their earliest times. Each step feature occurs once in every started minute.
 pub fn schedule(context: &Context, duration: Duration) -> Vec<(Duration, Feature)> {
@@ -78,11 +81,14 @@ pub struct Operator {
     last_group: u32,
     /// Counts the restores and recoveries. Each needs a new backup directory.
     history: u32,
+    /// Each needs a new archive.
+    restores: u32,
+    settings: Settings,
     step_began: Duration,
 }
 
 impl Operator {
-    pub fn new(site: Site, context: &Arc<Context>) -> Self {
+    pub fn new(site: Site, context: &Arc<Context>, settings: Settings) -> Self {
         let queues = context.topics().iter().map(|topic| (topic.name(), 2)).collect();
         let (dice, is_spread) = (Dice::new(context.seed), !context.has(Feature::Spread));
         let last_group = site.groups + u32::from(context.has(Feature::AddGroup));
@@ -94,6 +100,8 @@ impl Operator {
             is_spread,
             last_group,
             history: 0,
+            restores: 0,
+            settings,
             step_began: Duration::ZERO,
         }
     }
@@ -195,6 +203,7 @@ impl Operator {
                 self.site.shell.run(&["restore", "--check", "--from", &backup]).await?;
             }
             Feature::Restore => self.restore().await?,
+            Feature::LostCluster => self.lose_cluster().await?,
             Feature::Recover if self.context.has(Feature::OtherNodes) => self.recover(3).await?,
             Feature::Recover => self.recover(node).await?,
             Feature::Kills | Feature::LostDisk => {
@@ -415,8 +424,36 @@ impl Operator {
             command.extend(["--until", &until]);
         }
         self.kill(&self.site.nodes(), true)?;
+        self.begin_restored_history(&command, began).await
+    }
+
+    /// The readers pause meanwhile, so that the restored cluster owes them a backlog, and new messages after it.
+    async fn lose_cluster(&mut self) -> anyhow::Result<()> {
+        self.context.log("", "the readers pause");
+        self.context.readers_pause.send_replace(true);
+        self.wait(2 * HOLD + ARCHIVE_LOSS).await?;
+        let lost_from = self.context.now() - ARCHIVE_LOSS;
+        self.kill(&self.site.nodes(), true)?;
+        let archive = self.settings.archive(self.site.cluster.dir(), self.restores);
+        let settings = self.settings.bucket_settings.clone();
+        let mut command = vec!["restore", "--from", &archive];
+        command.extend(settings.iter().flat_map(|setting| ["--set", setting]));
+        self.site.shell.run(&[&command[..], &["--check"]].concat()).await?;
+        self.begin_restored_history(&command, lost_from).await?;
+        self.site.wait_healthy().await?;
+        self.wait(2 * HOLD).await?;
+        self.context.readers_pause.send_replace(false);
+        Ok(())
+    }
+
+    async fn begin_restored_history(&mut self, command: &[&str], lost_from: Duration) -> anyhow::Result<()> {
+        self.restores += 1;
+        if self.context.has(Feature::Archive) {
+            let archive = self.settings.archive(self.site.cluster.dir(), self.restores);
+            self.site.cluster.override_setting(format!("archive.url={archive}"));
+        }
         let first = (1..=self.site.groups).map(|id| self.site.cluster.members_of(id)[0]).collect();
-        self.begin_history(first, &command, began).await
+        self.begin_history(first, command, lost_from).await
     }
 
     async fn recover(&mut self, survivor: u64) -> anyhow::Result<()> {

@@ -70,6 +70,10 @@ async fn run(mut reader: impl Reader, (mut actor, subscriber): (Actor, usize)) {
     let context = Arc::clone(&actor.context);
     let (mut deletions, mut next_choice) = (0, Duration::MAX);
     loop {
+        if *context.readers_pause.borrow() {
+            reader.restart();
+            drop(context.readers_pause.subscribe().wait_for(|pauses| !pauses).await);
+        }
         let began = context.now();
         if began >= next_choice {
             next_choice = began + Duration::from_secs(1);

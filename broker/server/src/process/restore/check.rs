@@ -3,10 +3,10 @@
 //! A backup that starts with a snapshot has no bytes of the log before that snapshot. It is complete only if
 //! one of its entries releases the log up to there. Earlier releases wrote backups without checking this.
 
-use ledgermq_backup::{Backup, GroupBackup};
+use ledgermq_backup::GroupBackup;
 use ledgermq_common::PhysicalOffset;
+use ledgermq_proto::admin::BackupBase;
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
-use ledgermq_proto::admin::{BackupBase, BackupEntries};
 use ledgermq_state::Command;
 use prost::Message as _;
 
@@ -27,33 +27,28 @@ pub struct Gap {
     pub log_start: PhysicalOffset,
 }
 
-/// Reads every byte of the backup, and fails if a file is damaged or retained messages are missing.
-pub fn check(backup: &Backup) -> Result<(), RestoreError> {
-    backup
-        .groups
-        .iter()
-        .try_for_each(|saved| find_gap(saved, &Limit::default())?.map_or(Ok(()), |gap| Err(gap.into())))
+/// Reads every byte, and fails if a file is damaged or retained messages are missing.
+pub fn check(saved: &GroupBackup) -> Result<(), RestoreError> {
+    saved.verify_later_snapshots()?;
+    find_gap(saved, &Limit::default())?.map_or(Ok(()), |gap| Err(gap.into()))
 }
 
 /// Reads and verifies all that a restore up to `limit` would read.
 pub(super) fn find_gap(saved: &GroupBackup, limit: &Limit) -> Result<Option<Gap>, RestoreError> {
     let mut starts_at = PhysicalOffset(0);
-    if let Some(mut file) = saved.snapshot_file().transpose()? {
+    if let Some(mut file) = saved.snapshot_file() {
         starts_at =
             PhysicalOffset(BackupBase::decode(file.next_chunk()?.unwrap_or_default())?.next_physical_offset);
         while file.next_chunk()?.is_some() {}
     }
     let (mut released, mut end) = (PhysicalOffset(0), LogEnd::default());
-    'log: for file in saved.log_files() {
-        let mut file = file?;
-        while let Some(chunk) = file.next_chunk()? {
-            for entry in BackupEntries::decode(chunk)?.entries {
-                if !end.advance(&entry, saved, limit) {
-                    break 'log;
-                }
-                if let Some(Command::ReleaseLog(release)) = short_command(&entry) {
-                    released = released.max(release.below);
-                }
+    'log: for chunk in saved.entries() {
+        for entry in chunk? {
+            if !end.advance(&entry, saved, limit) {
+                break 'log;
+            }
+            if let Some(Command::ReleaseLog(release)) = short_command(&entry) {
+                released = released.max(release.below);
             }
         }
     }

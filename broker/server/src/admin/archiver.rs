@@ -1,0 +1,291 @@
+//! Keeps the archive of one broker group (ADR 0091). No request and no apply waits for it.
+//!
+//! The leader uploads what it has applied, and keeps retention from releasing the rest. The archive itself records how
+//! far it reaches, so the log needs no command for it. Followers read that record: they notice a leader that does not
+//! archive, and their own wrong settings before they lead.
+//!
+//! | Failure | Consequence |
+//! |---|---|
+//! | the store fails | it is reported and retried; the log grows |
+//! | the disk is then nearly full | retention releases the log, and a new series begins after a reported gap |
+//! | the archive belongs to another cluster, such as the source of a restore | nothing is written, deleted or held |
+//! | all members are empty | they create the group by themselves only if the archive is known not to have it |
+
+mod upkeep;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use ledgermq_backup::Layout;
+use ledgermq_backup::series::{self, Owner, Pieces, Series};
+use ledgermq_common::clock::Clock as _;
+use ledgermq_common::{LogIndex, PhysicalOffset};
+use ledgermq_edge::Edge;
+use ledgermq_edge::request::topology::home_of;
+use ledgermq_proto::admin::LogMark;
+use ledgermq_raft_store::group::ExportError;
+use ledgermq_raft_store::store::EntryKind;
+use ledgermq_state::Command;
+use parking_lot::Mutex;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::backup::LogCopy;
+use crate::execution::HostedGroup;
+use crate::process::Node;
+use crate::process::archive::{Archive, ArchiveStatus};
+
+const TICK: Duration = Duration::from_secs(1);
+/// A follower reads the archive once in this many upload intervals.
+const INTERVALS_PER_LOOK: u32 = 6;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+struct Archiver<'a> {
+    node: &'a Node,
+    hosted: &'a HostedGroup,
+    edge: &'a Edge,
+    archive: &'a Archive,
+    /// The last entry that is known to be archived.
+    archived: Mutex<Option<LogMark>>,
+    /// The time of the entry after that one, with the value of `archived` for which it was read.
+    pending_since: Mutex<Option<(Option<LogMark>, u64)>>,
+    /// The series that this leader has brought up to date.
+    current: Mutex<Option<Series>>,
+    is_foreign: AtomicBool,
+    /// Another leader or history has begun a newer series, which a restore would prefer.
+    is_superseded: AtomicBool,
+    /// A base can be restored only to a cut after it, and an idle cluster takes none by itself.
+    needs_cut: AtomicBool,
+}
+
+/// Runs until it is aborted.
+pub async fn keep_archive(node: Arc<Node>, hosted: Arc<HostedGroup>, edge: Edge) {
+    let Some(archive) = node.archive() else { return };
+    let archiver = Archiver {
+        node: &node,
+        hosted: &hosted,
+        edge: &edge,
+        archive,
+        archived: Mutex::default(),
+        pending_since: Mutex::default(),
+        current: Mutex::default(),
+        is_foreign: AtomicBool::new(false),
+        is_superseded: AtomicBool::new(false),
+        needs_cut: AtomicBool::new(false),
+    };
+    let mut leadership = hosted.raft_leadership();
+    loop {
+        let led_term = Some(*leadership.borrow()).filter(|now| now.is_leader_ready).map(|now| now.term);
+        *hosted.log_held_from.lock() = Some(PhysicalOffset(0));
+        *archiver.current.lock() = None;
+        archiver.update(|status| (status.check_error, status.gaps) = (None, Vec::new()));
+        let has_changed = async {
+            leadership.wait_for(|now| now.is_leader_ready.then_some(now.term) != led_term).await.is_ok()
+        };
+        tokio::select! {
+            biased;
+            is_open = has_changed => if !is_open { return },
+            () = archiver.follow(), if led_term.is_none() => {}
+            () = archiver.lead(), if led_term.is_some() => {}
+        }
+    }
+}
+
+impl Archiver<'_> {
+    async fn follow(&self) {
+        loop {
+            let is_blank = self.hosted.group().status().last.is_none();
+            if is_blank {
+                self.guard_bootstrap().await;
+            } else if self.is_in_service() {
+                let found = self.find_series().await.map(|series| *self.archived.lock() = series.last());
+                let lag_ms = if found.is_ok() { Some(self.lag_ms().await) } else { None };
+                self.update(|status| status.lag_ms = lag_ms);
+                self.report(found, |status| &mut status.error);
+            }
+            sleep(if is_blank { TICK } else { self.interval() * INTERVALS_PER_LOOK }).await;
+        }
+    }
+
+    async fn guard_bootstrap(&self) {
+        let location = self.archive.store.location().display();
+        let veto = match Series::all(&self.archive.store, self.hosted.id().get()).await {
+            Ok(all) if all.is_empty() => None,
+            Ok(_) => Some(format!(
+                "the archive {location} shows that the group existed (a new one needs another archive.url)"
+            )),
+            Err(error) => Some(format!("the archive cannot show whether the group existed ({error})")),
+        };
+        self.update(|status| status.veto.send_replace(veto));
+    }
+
+    async fn lead(&self) {
+        tokio::join!(self.keep_uploading(), self.keep_measuring(), self.keep_checking());
+    }
+
+    async fn keep_uploading(&self) {
+        let mut ticks = interval(self.interval());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut series, mut refresh_at) = (None, Instant::now());
+        loop {
+            ticks.tick().await;
+            if self.is_superseded.swap(false, Ordering::Relaxed) {
+                (series, *self.current.lock()) = (None, None);
+            }
+            let applied = self.hosted.group().status().applied.map(LogIndex::get);
+            let is_complete = series.as_ref().and_then(Series::last).map(|last| last.index) == applied;
+            // An idle group renews its head, which shows the other groups that it is complete up to now.
+            if !self.is_in_service() || (is_complete && Instant::now() < refresh_at) {
+                continue;
+            }
+            let uploaded = self.upload(&mut series).await;
+            refresh_at =
+                Instant::now() + if uploaded.is_ok() { self.check_interval() } else { Duration::ZERO };
+            self.report(uploaded, |status| &mut status.error);
+        }
+    }
+
+    async fn upload(&self, series: &mut Option<Series>) -> Result {
+        let series = match series {
+            Some(series) => series,
+            None => {
+                let found = self.find_series().await?;
+                series::claim(&self.archive.store, self.node.cluster(), Layout::Archive).await?;
+                *self.archived.lock() = found.last();
+                series.insert(found)
+            }
+        };
+        let copy = match LogCopy::begin(self.node, self.hosted, series.last()).await? {
+            Err(why @ (ExportError::Released { .. } | ExportError::OtherHistory { .. })) => {
+                tracing::error!(group = %self.hosted.name(), %series, %why, "the archive cannot be continued; starting a new series");
+                *series = series.successor(self.now_ms(), series.owner());
+                (*self.archived.lock(), *self.current.lock()) = (None, None);
+                LogCopy::begin(self.node, self.hosted, None).await??
+            }
+            copy => copy?,
+        };
+        let was_restorable = series.is_restorable();
+        series.describe(self.hosted.name().as_str(), self.groups_in_service(), self.hosted.term().get());
+        series.append(self.pieces(copy), &|last| *self.archived.lock() = Some(last)).await?;
+        self.needs_cut.fetch_or(!was_restorable, Ordering::Relaxed);
+        *self.current.lock() = Some(series.clone());
+        Ok(())
+    }
+
+    /// The series of this group's history, or else a new one. Fails if the archive belongs to another cluster.
+    async fn find_series(&self) -> Result<Series> {
+        let (store, id) = (&self.archive.store, self.hosted.id().get());
+        let identity = self.hosted.group().identity().unwrap_or_default();
+        let owner = Owner { origin: identity.origin, id: identity.id, recoveries: identity.recoveries };
+        let all = Series::all(store, id).await?;
+        let mut is_foreign = all
+            .iter()
+            .map(Series::owner)
+            .any(|of| of.origin != owner.origin || of.recoveries > owner.recoveries);
+        // A trial may add a broker group that its source lacks.
+        if all.is_empty()
+            && let Some(home) = home_of(&self.node.map().view).filter(|home| home.id.get() != id)
+        {
+            let origin = self.edge.topology().identity(&home.name).map_or(0, |identity| identity.origin);
+            is_foreign =
+                Series::all(store, home.id.get()).await?.iter().any(|of| of.owner().origin != origin);
+        }
+        self.is_foreign.store(is_foreign, Ordering::Relaxed);
+        if is_foreign {
+            return Err(format!(
+                "{} belongs to another cluster, or to another history of this one; after a restore, set archive.url to a new place",
+                store.location().display()
+            )
+            .into());
+        }
+        Ok(match all.last() {
+            Some(newest) if newest.owner() == owner => newest.clone(),
+            Some(newest) => newest.successor(self.now_ms(), owner),
+            None => Series::new(store, id, self.now_ms(), owner),
+        })
+    }
+
+    /// Runs beside the uploads, which may hang.
+    async fn keep_measuring(&self) {
+        loop {
+            let (group, archived) = (self.hosted.group().clone(), *self.archived.lock());
+            let end = move || group.offset_after(LogIndex(archived?.index)).ok().flatten();
+            let end = tokio::task::spawn_blocking(end).await.ok().flatten().unwrap_or_default();
+            let is_held = self.is_in_service() && !self.is_foreign.load(Ordering::Relaxed);
+            *self.hosted.log_held_from.lock() = is_held.then_some(end);
+            let lag_ms = if self.is_in_service() { Some(self.lag_ms().await) } else { None };
+            self.update(|status| status.lag_ms = lag_ms);
+            sleep(TICK.min(self.interval())).await;
+        }
+    }
+
+    /// Counts from now where the time of the oldest pending entry cannot be read.
+    async fn lag_ms(&self) -> u64 {
+        let (archived, now_ms) = (*self.archived.lock(), self.now_ms());
+        if archived.map(|last| LogIndex(last.index)) >= self.hosted.group().status().applied {
+            return 0;
+        }
+        let known = self.pending_since.lock().filter(|(after, _)| *after == archived);
+        let since_ms = match known {
+            Some((_, since_ms)) => since_ms,
+            None => {
+                let group = self.hosted.group().clone();
+                let stamp = move || {
+                    let after = archived.map(|last| (LogIndex(last.index), last.chain))?;
+                    let entries = group.export(Some(after)).ok()?.next_piece().ok()??.entries;
+                    let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Normal);
+                    commands.filter_map(|entry| Command::peek_stamp(&entry.payload)).find(|at| at.get() > 0)
+                };
+                let stamp = tokio::task::spawn_blocking(stamp).await.ok().flatten();
+                stamp.map_or(now_ms, |at| at.get().min(now_ms))
+            }
+        };
+        *self.pending_since.lock() = Some((archived, since_ms));
+        now_ms.saturating_sub(since_ms).max(1)
+    }
+
+    fn pieces(&self, copy: LogCopy) -> Pieces {
+        copy.stream(self.hosted, self.node.config().archive.bytes_per_s)
+            .map_err(|error| error.to_string())
+            .boxed()
+    }
+
+    /// Logs only the start and the end of a failure.
+    fn report(&self, result: Result, field: fn(&mut ArchiveStatus) -> &mut Option<String>) {
+        let (group, error) = (self.hosted.name(), result.err().map(|error| error.to_string()));
+        match (self.update(|status| std::mem::replace(field(status), error.clone())), error) {
+            (None, Some(error)) => tracing::error!(%group, error, "failed to use the archive; will retry"),
+            (Some(_), None) => tracing::info!(%group, "the archive works again"),
+            _ => {}
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut ArchiveStatus) -> T) -> T {
+        self.archive.update(self.hosted.id(), change)
+    }
+
+    fn groups_in_service(&self) -> Vec<u32> {
+        let mut ids = Vec::from_iter(self.node.map().view.groups.values().map(|group| group.id.get()));
+        ids.sort_unstable();
+        ids
+    }
+
+    /// A group on standby, or one that was removed, has nothing to restore.
+    fn is_in_service(&self) -> bool {
+        self.groups_in_service().contains(&self.hosted.id().get())
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node.clock().now().get()
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.node.config().archive.interval_ms)
+    }
+
+    fn check_interval(&self) -> Duration {
+        Duration::from_secs(self.node.config().archive.check_interval_s)
+    }
+}
