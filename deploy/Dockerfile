@@ -25,5 +25,6 @@ FROM ${BASE_IMAGE}
 COPY --from=build /image/ledgermq /ledgermq
 # A named volume inherits this owner when it is first mounted here.
 COPY --from=build --chown=65532:65532 /image/var/lib/ledgermq /var/lib/ledgermq
+COPY --from=build --chown=65532:65532 /image/var/lib/ledgermq /var/lib/ledgermq-archive
 USER 65532:65532
 ENTRYPOINT ["/ledgermq"]

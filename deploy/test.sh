@@ -1,6 +1,6 @@
 #!/bin/sh
 # Brings the compose cluster up from the image, sends and receives from the host and from inside the
-# network while the leader's container is killed, and tears everything down again.
+# network while the leader's container is killed, runs Kafka and MQTT clients, and tears everything down again.
 #
 #   deploy/test.sh                 with the image ledgermq:local (built by deploy/pack.sh)
 #   BROKERS=5 deploy/test.sh       the five-node cluster, with docker-compose.five.yml
@@ -135,6 +135,9 @@ cmp -s "$work/sent-ids" "$work/received-ids" \
 say "the killed broker comes back with its volume"
 docker start "$(container "broker-$leader")" >/dev/null
 wait_until "healthy containers" healthy
+say "Kafka and MQTT clients from the host"
+LEDGERMQ=$ledgermq ./test-clients.sh "$points" "127.0.0.1:$LEDGERMQ_PORT_KAFKA_1" \
+  "$LEDGERMQ_PORT_MQTT_2" "$LEDGERMQ_PORT_MQTT_3" || fail "Kafka and MQTT clients"
 for scenario in $faults; do
   say "chaos: $scenario"
   "$ledgermq" chaos run --cluster compose --project "$project" --scenario "$scenario" --injections 1 \

@@ -17,6 +17,7 @@ import textwrap
 from collections.abc import Callable
 from pathlib import Path
 
+import bucket
 import control_plane
 import sandbox
 from control_plane import ControlPlane, Object
@@ -28,7 +29,12 @@ NAMESPACE, NAME, SERVICE_ADDRESS = "messaging", "mq-ledgermq", "10.96.0.100"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 SECRET_KEY = "a-secret-of-the-test"
 VALUES = {
-    "config": {"worker_threads": 1, "storage": {"segment_size_bytes": sandbox.SEGMENT_BYTES}},
+    "config": {
+        "worker_threads": 1,
+        "storage": {"segment_size_bytes": sandbox.SEGMENT_BYTES},
+        "archive": {"url": f"s3://{bucket.NAME}/mq", "endpoint": f"http://{sandbox.BRIDGE_ADDRESS}:{bucket.PORT}"},
+    },
+    "archive": {"existingSecret": "bucket"},
     "access": {"mode": "enforcing", "existingSecret": "access"},
     "peerTls": {"mode": "enforcing", "existingSecret": "peers"},
     "tls": {"existingSecret": "certificate"},
@@ -53,6 +59,7 @@ INVALID = {
     "replica=3": "replica",
     "replicas=10": "replicas",
     "access.mode=enforcing": "needs access.existingSecret",
+    "config.archive.url=s3://bucket": "needs archive.existingSecret",
     "config.listen.client=0.0.0.0:1": "config.listen.client is set by the chart",
     "service.type=LoadBalancer": "needs rocketmq4.host",
     "service.type=LoadBalancer,rocketmq4.enabled=false": "service.allowAnonymous=true",
@@ -84,6 +91,7 @@ def prepare_namespace(api: ControlPlane) -> None:
     secrets = {
         "access": {"access-key": os.urandom(32).hex(), "first-administrator": f"root:{SECRET_KEY}"},
         "peers": {"cluster-secret": os.urandom(32).hex()},
+        "bucket": {"credentials": bucket.CREDENTIALS},
         "certificate": {name: (WORK / name).read_text() for name in ["tls.key", "tls.crt"]},
     }
     for name, data in secrets.items():
@@ -216,6 +224,18 @@ def check_delivered(release: Release, acknowledged: set[str]) -> None:
     step(f"{len(acknowledged)} sends were acknowledged and delivered once, and none failed")
 
 
+def check_empty_volumes(release: Release) -> None:
+    step("pods whose volumes are all empty do not become a new cluster")
+    started, replicas = len(release.runner.history), len(release.runner.pods)
+    for node in range(1, replicas + 1):
+        release.api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{NAME}-{node}")
+        release.api.call("DELETE", f"{CORE}/pods/{NAME}-{node}")
+    release.wait_for("the new pods", lambda: len(release.runner.history) == started + replicas)
+    address = dict(release.runner.history)[f"{NAME}-1"]
+    readiness = ["curl", "--silent", f"http://{address}:8083/readyz"]
+    release.wait_for("the reason", lambda: "shows that the group existed" in sandbox.attempt(*readiness)[1])
+
+
 def test(binary: Path, *, long: bool) -> None:
     api = ControlPlane()
     step("lint and render")
@@ -223,6 +243,7 @@ def test(binary: Path, *, long: bool) -> None:
     step("start the control plane")
     api.wait_ready()
     prepare_namespace(api)
+    bucket.Bucket(host=sandbox.BRIDGE_ADDRESS)
 
     step("install into a namespace with the restricted profile")
     release = Release(api, binary)
@@ -263,6 +284,7 @@ def test(binary: Path, *, long: bool) -> None:
     acknowledged = set(re.findall(r"^([0-9A-F]{32,})\n", sent.read_text(), re.MULTILINE))
     check(acknowledged, "the sender printed no message id")
     check_delivered(release, acknowledged)
+    check_empty_volumes(release)
 
 
 if __name__ == "__main__":
@@ -270,5 +292,5 @@ if __name__ == "__main__":
     parser.add_argument("--long", action="store_true", help="also shrink the cluster and grow it again")
     options = parser.parse_args()
     sandbox.require(*control_plane.PROGRAMS, optional=True)
-    sandbox.require("openssl")
+    sandbox.require("openssl", "curl", "minio")
     sandbox.main(lambda: test(options.binary, long=options.long))

@@ -8,7 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use ledgermq_jepsen_tests::bed::binary;
+use ledgermq_cluster::Member::Broker;
+use ledgermq_jepsen_tests::bed::{Bed, binary};
 
 const UP_WITHIN: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(100);
@@ -96,6 +97,38 @@ fn five_brokers_are_each_what_one_of_three_is_but_for_the_list_of_nodes() -> Res
         }
     }
     Ok(())
+}
+
+#[test]
+fn the_archive_profile_gives_every_broker_one_archive_that_outlasts_the_project() -> Result<()> {
+    for words in COMPOSE.into_iter().filter(|words| has_compose(words)) {
+        let config = meant(words, &["docker-compose.yml", "docker-compose.archive.yml"])?;
+        let brokers =
+            Vec::from_iter(services(&config).into_iter().filter(|(name, _)| name.starts_with("broker-")));
+        ensure!(brokers.len() == 3 && brokers.iter().all(|(_, broker)| *broker == brokers[0].1), "{config}");
+        for what in
+            ["ARCHIVE__URL: /var/lib/ledgermq-archive/1", "NODE__ID: ", "SERVICE", "/compose/broker.toml"]
+        {
+            ensure!(brokers[0].1.contains(what), "a broker without {what}: {config}");
+        }
+        ensure!(config.contains("external: true"), "{config}");
+    }
+    Ok(())
+}
+
+/// `deploy/test.sh` needs containers, but its clients do not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_kafka_and_mqtt_clients_of_the_compose_test_work() -> Result<()> {
+    let bed = Bed::stable(|plan| (plan.kafka, plan.mqtt) = (true, true)).await?;
+    let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/test-clients.sh"));
+    script.env("LEDGERMQ", binary()?).arg(bed.cluster.broker_access_points());
+    script.arg(bed.cluster.kafka_address(Broker(1))?);
+    for node in [2, 3] {
+        script.arg(bed.cluster.mqtt_address(Broker(node))?.rsplit(':').next().context("a port")?);
+    }
+    let output = script.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    bed.passed().await
 }
 
 fn succeeds(program: &str, arguments: &[&str]) -> bool {

@@ -44,6 +44,9 @@ tls:
   mode: permissive
   # A Secret of type kubernetes.io/tls. Without it, each pod generates a self-signed certificate.
   existingSecret: ""
+archive:
+  # For a bucket in config.archive.url: a Secret with the key `credentials`, in the format of ~/.aws/credentials.
+  existingSecret: ""
 
 service:
   # ClusterIP or LoadBalancer.

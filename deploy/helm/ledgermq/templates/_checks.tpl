@@ -7,6 +7,9 @@
 {{- if and (ne $values.peerTls.mode "disabled") (not $values.peerTls.existingSecret) -}}
   {{- fail (printf "peerTls.mode=%s needs peerTls.existingSecret: a Secret with the key cluster-secret" $values.peerTls.mode) -}}
 {{- end -}}
+{{- if and (hasPrefix "s3://" (dig "archive" "url" "" $values.config)) (not ($values.archive).existingSecret) (not (dig "archive" "credentials" "" $values.config)) -}}
+  {{- fail "a bucket in config.archive.url needs archive.existingSecret: a Secret with the key credentials" -}}
+{{- end -}}
 {{- if and (eq $values.service.type "LoadBalancer") $values.rocketmq4.enabled (not $values.rocketmq4.host) -}}
   {{- fail "service.type=LoadBalancer needs rocketmq4.host, the load balancer's address, or rocketmq4.enabled=false" -}}
 {{- end -}}

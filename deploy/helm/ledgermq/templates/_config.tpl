@@ -25,6 +25,9 @@ lists; `toToml` would turn the whole numbers of a values file into floats.
 {{- if $values.tls.existingSecret -}}
   {{- $_ := merge $config.tls (dict "cert" "/etc/ledgermq/tls/tls.crt" "key" "/etc/ledgermq/tls/tls.key") -}}
 {{- end -}}
+{{- if ($values.archive).existingSecret -}}
+  {{- $_ := set $config "archive" (dict "credentials" "file:/etc/ledgermq/archive/credentials") -}}
+{{- end -}}
 {{- if $values.web.enabled -}}
   {{- $_ := set $listen "web" "0.0.0.0:8080" -}}
 {{- end -}}

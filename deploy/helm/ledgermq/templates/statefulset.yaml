@@ -1,6 +1,6 @@
 {{- include "ledgermq.checkValues" . }}
 {{- include "ledgermq.checkUpgrade" . }}
-{{- $secrets := dict "access" .Values.access "peer-tls" .Values.peerTls "tls" .Values.tls }}
+{{- $secrets := dict "access" .Values.access "peer-tls" .Values.peerTls "tls" .Values.tls "archive" (.Values.archive | default dict) }}
 {{- $groups := list }}
 {{- range .Values.groups }}{{ $groups = append $groups .name }}{{ end -}}
 apiVersion: apps/v1
