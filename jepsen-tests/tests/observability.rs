@@ -90,7 +90,9 @@ async fn rules_and_dashboards_name_metrics_that_exist() -> Result<()> {
     }
     ensure!(expressions.len() > 20, "only {} expressions were found", expressions.len());
 
-    let bed = Bed::stable(|_| {}).await?;
+    let archive = tempfile::tempdir()?;
+    let url = format!("archive.url={}", archive.path().display());
+    let bed = Bed::stable(|plan| plan.broker_settings.push(url)).await?;
     let client = Client::connect(&bed.cluster.broker_access_points(), ClientOptions::default()).await?;
     client.producer().send(Message::new("watched", "once")).await?;
     let options = ConsumerOptions::new("watchers").subscribe("watched", "*");
