@@ -40,7 +40,9 @@ pub async fn run(admin: &Admin, arguments: RemoveGroupArgs, yes: bool) -> anyhow
     if !cancel {
         let plan = show().await?;
         if dry_run {
-            return Ok((as_text(&group, &plan), as_json(&group, &plan)));
+            let is_removable = plan.stage == "active" && check_unblocked(&group, &plan).is_ok();
+            let verdict = if is_removable { "\nNothing blocks its removal." } else { "" };
+            return Ok((as_text(&group, &plan) + verdict, as_json(&group, &plan)));
         }
         check_unblocked(&group, &plan)?;
         if plan.stage == "active" {

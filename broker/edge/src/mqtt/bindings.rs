@@ -23,8 +23,12 @@ impl Mqtt {
             .describe_queues(context, |group| described.contains_key(group), vec![name.to_string()])
             .await?;
         if parts.is_empty() {
-            let why =
-                format!("there is no topic {name} of type NORMAL, DELAY or TRANSACTION; create it first");
+            let why = match described.is_empty() {
+                true => format!("there is no topic {name}; create it first"),
+                false => {
+                    format!("topic {name} cannot be bound: its type must be NORMAL, DELAY or TRANSACTION")
+                }
+            };
             return Err(Refused::new(Code::TopicNotFound, why));
         }
         let bind =

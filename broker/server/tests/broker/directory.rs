@@ -163,6 +163,20 @@ fn mqtt_binds_a_topic_and_follows_its_spread_while_another_group_is_down() {
 }
 
 #[test]
+fn mqtt_tells_a_topic_of_the_wrong_type_from_a_missing_one() {
+    let cluster = start();
+    create(&cluster.nodes[0], "steps", MessageType::Fifo, 1, &["h"]);
+    for (topic, reason) in [("steps", "its type must be NORMAL"), ("absent", "create it first")] {
+        let bind = wire::BindDeviceTopicRequest { topic: topic.to_owned() };
+        let error = administer(&cluster.nodes[0], async |admin, context| {
+            admin.bind_device_topic(context, bind).await
+        })
+        .expect_err("not bound");
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
 fn parts_that_no_operation_created_are_imported_as_they_are() {
     let cluster = start();
     for (group, queues) in [("h", 1), ("i", 3)] {
