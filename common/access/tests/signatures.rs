@@ -141,3 +141,10 @@ proptest! {
         }
     }
 }
+
+/// A node of an older release takes the stored secret for the user's password.
+#[test]
+fn the_secret_of_a_user_without_scram_credentials_cannot_be_guessed() {
+    let none = ledgermq_access::scram::Credentials::default();
+    assert_ne!(none.to_secret(), none.to_secret());
+}

@@ -1,11 +1,12 @@
 //! Consumer groups whose partitions the broker assigns (KIP-848).
 
+use ledgermq_broker::config::GroupEntry;
 use ledgermq_edge::kafka::consumer_protocol::assigned_partitions;
 use ledgermq_kafka::*;
 use serde_json::Value;
 
 use super::groups::{GROUP, Member};
-use super::{Client, admin, start};
+use super::{Client, admin, start, start_with};
 use crate::support::{Node, eventually};
 
 struct Consumer {
@@ -146,6 +147,12 @@ fn a_live_group_changes_to_the_consumer_protocol_and_back() {
     consumer.leave(-1);
     classic.await_rebalance();
     assert_eq!((listed().as_str(), classic.commit("orders", 1, 7)), ("classic", ErrorCode::NONE));
+    let late = classic.begin_sync(&[]);
+    assert_eq!(
+        classic.client.receive::<SyncGroupRequest>(5, late).error_code,
+        ErrorCode::REBALANCE_IN_PROGRESS,
+        "the group has no assignor yet, and a client would stop at INCONSISTENT_GROUP_PROTOCOL"
+    );
     let mut next = Consumer::of(node, "next");
     assert_eq!(
         next.error(),
@@ -207,4 +214,27 @@ fn a_pattern_follows_topics_that_are_created_grown_and_deleted() {
         .call(5, &DeleteTopicsRequest { topic_names: vec!["pay.eu".to_owned()], ..Default::default() });
     assert_eq!(consumer.heartbeat().len(), 10);
     assert_eq!(consumer.describe().group_state, "Stable");
+}
+
+#[test]
+fn a_member_with_a_pattern_keeps_its_partitions_while_a_broker_group_is_down() {
+    let mut cluster = start_with(3, |config| {
+        let group = |id: u32| GroupEntry {
+            id,
+            name: format!("g{id}"),
+            members: vec![id.into()],
+            ..config.groups[0].clone()
+        };
+        config.groups = [1, 2, 3].map(group).into();
+    });
+    let mut consumer = Consumer::of(&cluster.nodes[0], "reader");
+    consumer.client.create("pay.eu");
+    (consumer.next.subscribed_topic_names, consumer.next.subscribed_topic_regex) =
+        (None, Some("pay.*".into()));
+    assert_eq!(consumer.heartbeat().len(), 12);
+
+    cluster.nodes[2].kill();
+    // This node has not cached the list of topics.
+    consumer.client = Client::of(&cluster.nodes[1]);
+    assert_eq!(consumer.confirm().len(), 12);
 }

@@ -84,6 +84,7 @@ impl Member {
             member_id: self.id.clone(),
             group_instance_id: self.instance.clone(),
             assignments: assignments.collect(),
+            protocol_name: Some("range".to_owned()),
             ..Default::default()
         };
         self.client.send(5, &request)

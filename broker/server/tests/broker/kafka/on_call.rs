@@ -166,9 +166,15 @@ fn a_search_compares_json_fields_within_a_time_range_and_reports_what_it_cannot_
             operator.search(SearchMessagesRequest { field: field.into(), ..for_text("orders", text) });
         assert_eq!(found, Vec::from_iter(matches.iter().map(|at| bodies[*at])), "{field}");
     }
-    let (_, last) =
-        operator.search(SearchMessagesRequest { field: "customer".into(), ..for_text("orders", "7") });
-    assert!(last.unread == 2 && last.unread_reason.starts_with("g:0:5: the body is not JSON"), "{last:?}");
+    // A count that depended on the text would reveal the bodies that a Deny rule hides.
+    for text in ["7", "absent"] {
+        let (_, last) =
+            operator.search(SearchMessagesRequest { field: "customer".into(), ..for_text("orders", text) });
+        assert!(
+            last.unread == 2 && last.unread_reason.starts_with("g:0:5: the body is not JSON"),
+            "{last:?}"
+        );
+    }
 
     let count = |from_ms, to_ms| {
         call!(

@@ -194,3 +194,37 @@ impl Record for kinds::Ownership {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::MEMBERS_BYTES_MAX;
+    use super::*;
+    use crate::command::MemberProfile;
+    use crate::names::CatalogId;
+
+    fn take(applied: &mut Applied, epoch: u32, partitions: u32) -> GroupOutcome {
+        let header = applied.partition_groups.named("g").map(|(_, of)| of.header.clone()).unwrap_or_default();
+        let assigned = (0..partitions).map(|index| ((CatalogId(1), index), epoch)).collect();
+        applied.reconcile_member(ReconcileMember {
+            group: "g".to_owned(),
+            version: header.version,
+            phase_began: header.phase_began,
+            protocol_type: "consumer".to_owned(),
+            protocol: "uniform".to_owned(),
+            basis: AssignmentBasis { epoch, ..AssignmentBasis::default() },
+            replaces: "a".to_owned(),
+            member: MemberProfile { id: "a".to_owned(), ..MemberProfile::default() },
+            changes: [("a".to_owned(), Ownership { epoch, assigned, ..Ownership::default() }.into())].into(),
+        })
+    }
+
+    #[test]
+    fn at_the_memory_limit_a_member_takes_its_partitions_and_only_growth_in_a_new_epoch_is_rejected() {
+        let mut applied = Applied::default();
+        assert_eq!(take(&mut applied, 1, 0), Ok(Vec::new()));
+        applied.partition_groups.member_bytes = MEMBERS_BYTES_MAX;
+        assert_eq!(take(&mut applied, 1, 2), Ok(Vec::new()));
+        assert_eq!(take(&mut applied, 2, 3), Err(GroupRefusal::Full));
+        assert_eq!(take(&mut applied, 2, 2), Ok(Vec::new()));
+    }
+}
