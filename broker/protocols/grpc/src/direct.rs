@@ -187,8 +187,9 @@ pub(crate) async fn deliver<M: Message>(
     arrival.begin();
     let mut items = items.into_iter();
     while items.len() > 0 {
-        // Room for small messages, so that it rarely grows.
-        let mut piece = Vec::with_capacity(PIECE_BYTES.min(items.len() * 1536));
+        // Room for small messages, so that it rarely grows. Two items have only a status, a time or an offset.
+        let messages = items.len().saturating_sub(2).max(1);
+        let mut piece = Vec::with_capacity(PIECE_BYTES.min(messages * 1536));
         while piece.len() < PIECE_BYTES
             && let Some(item) = items.next()
         {
