@@ -35,12 +35,12 @@ final class Case {
     }
 
     final String name;
-    final Admin admin;
+    /** An admin client sends a node one request at a time, so a shared one would time out in its own queue. */
+    final Admin admin = Admin.create(settings());
     private final String label;
 
-    Case(String label, Admin admin) {
+    Case(String label) {
         this.label = label;
-        this.admin = admin;
         name = System.getenv("KAFKA_PREFIX") + label;
     }
 
@@ -61,7 +61,7 @@ final class Case {
     }
 
     void run(Body body) {
-        try {
+        try (admin) {
             body.run(this);
         } catch (Exception | AssertionError error) {
             error.printStackTrace();

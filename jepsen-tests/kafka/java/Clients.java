@@ -1,7 +1,6 @@
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicBoolean;
-import org.apache.kafka.clients.admin.Admin;
 
 /** Runs the cases of the Java client concurrently. */
 final class Clients {
@@ -18,20 +17,18 @@ final class Clients {
             Map.entry("fencing", Transactions::fencing),
             Map.entry("timeout", Transactions::timeout),
             Map.entry("offsets", Transactions::offsets));
-        try (Admin admin = Admin.create(Case.settings())) {
-            List<Thread> threads = cases.entrySet().stream()
-                .map(of -> new Thread(() -> new Case(of.getKey(), admin).run(of.getValue()))).toList();
-            var isOver = new AtomicBoolean();
-            var members = new Thread(() -> new Case("members", admin).run(test -> Members.run(test, isOver::get)));
-            members.start();
-            threads.forEach(Thread::start);
-            for (Thread thread : threads) {
-                thread.join();
-            }
-            new Case("failover", admin).run(Failover::run);
-            isOver.set(true);
-            members.join();
+        List<Thread> threads = cases.entrySet().stream()
+            .map(of -> new Thread(() -> new Case(of.getKey()).run(of.getValue()))).toList();
+        var isOver = new AtomicBoolean();
+        var members = new Thread(() -> new Case("members").run(test -> Members.run(test, isOver::get)));
+        members.start();
+        threads.forEach(Thread::start);
+        for (Thread thread : threads) {
+            thread.join();
         }
+        new Case("failover").run(Failover::run);
+        isOver.set(true);
+        members.join();
         System.exit(0);
     }
 }

@@ -73,6 +73,7 @@ final class Members {
         private final CompletableFuture<Void> running;
         private volatile boolean hasReceived;
         private volatile boolean stops;
+        private boolean closesAsClassic;
 
         Member(String kind) {
             running = CompletableFuture.runAsync(() -> consume(kind), task -> new Thread(task).start());
@@ -104,6 +105,7 @@ final class Members {
                         commit(consumer);
                     }
                 }
+                closesAsClassic = kind.equals("cooperative");
             }
         }
 
@@ -132,7 +134,10 @@ final class Members {
 
         @Override
         public void onPartitionsLost(Collection<TopicPartition> partitions) {
-            faults.add("a member lost its partitions");
+            // The classic client calls this by itself when it is closed during a rebalance.
+            if (!closesAsClassic) {
+                faults.add("a member lost its partitions");
+            }
             onPartitionsRevoked(partitions);
         }
     }

@@ -8,7 +8,6 @@ import java.nio.file.Path;
 import java.util.List;
 import java.util.Properties;
 import java.util.function.Supplier;
-import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.common.utils.internals.Exit;
 
 /** Runs Kafka's command-line tools in one JVM, which saves a start for each command. */
@@ -40,9 +39,7 @@ final class Tools {
         Exit.setExitProcedure((status, message) -> {
             throw new Exited();
         });
-        try (Admin admin = Admin.create(Case.settings())) {
-            new Case(label, admin).run(body);
-        }
+        new Case(label).run(body);
         System.exit(0);
     }
 
