@@ -127,6 +127,54 @@ async fn a_recovery_begins_a_new_series_and_its_lost_tail_stays_restorable() -> 
     bed.passed().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_points_expire_only_when_the_clocks_of_all_nodes_say_so() -> Result<()> {
+    const MONTH_MS: u32 = 30 * 24 * 3_600_000;
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path();
+    let mut bed = Bed::stable(|plan| {
+        archiving(plan, archive);
+        plan.skewed_clocks = true;
+    })
+    .await?;
+    send(&mut bed, "old").await?;
+    archived(&bed, archive).await?;
+    // The recovery ends a series, which then expires after a week.
+    bed.cluster.kill(Broker(1))?;
+    empty(&mut bed, &[2, 3])?;
+    offline(&bed, 1, &["recover", "--yes"])?;
+    start(&mut bed, &[1, 2, 3]).await?;
+    send(&mut bed, "new").await?;
+    archived(&bed, archive).await?;
+
+    let later_ms = SystemClock.now().get() + u64::from(MONTH_MS);
+    let ended_series = |bed: &Bed| {
+        let checked = restore(bed, archive, &["--check"])?;
+        ensure!(checked["to_ms"].as_u64() >= Some(later_ms), "{checked}");
+        checked["earlier"].as_array().map(Vec::len).context("earlier")
+    };
+    bed.cluster.clock(Broker(1))?.step_to(MONTH_MS.into())?;
+    bed.restart(Broker(1)).await?;
+    bed.cluster.transfer("group-1", Broker(1)).await?;
+    eventually(async || ended_series(&bed)).await?;
+    // A check replaces missing objects before it expires any, so the second repair shows that a whole check has run.
+    let series = std::fs::read_dir(archive.join("1"))?.flatten().map(|entry| entry.path()).max();
+    let log = series.context("no series")?.join("log");
+    for _ in 0..2 {
+        let paths = Vec::from_iter(std::fs::read_dir(&log)?.flatten().map(|entry| entry.path()));
+        let mut objects = paths.iter().filter(|path| path.extension().is_some_and(|of| of == "log"));
+        objects.try_for_each(std::fs::remove_file)?;
+        assert_eq!(eventually(async || ended_series(&bed)).await?, 1);
+    }
+
+    for node in [Broker(2), Broker(3)] {
+        bed.cluster.clock(node)?.step_to(MONTH_MS.into())?;
+        bed.restart(node).await?;
+    }
+    eventually(async || (ended_series(&bed)? == 0).then_some(()).context("the series is kept")).await?;
+    bed.passed().await
+}
+
 /// Sends a segment of messages that expire at once, and returns when they have.
 async fn churn(bed: &Bed) -> Result<()> {
     let producer = connect(&bed.cluster.broker_access_points()).await?.producer();

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ledgermq_admin::node::PeerReply;
 use ledgermq_admin::{CUT_PAUSE_MAX, Cutter};
 use ledgermq_backup::Layout;
 use ledgermq_backup::series::{self, Series, Survey};
@@ -12,6 +13,7 @@ use ledgermq_common::{LogIndex, features};
 use tokio::time::{Instant, sleep};
 
 use super::{Archiver, LogCopy, Result, TICK};
+use crate::admin::{at_leader, health};
 
 /// The archive holds up to this part of its retention in addition.
 const BASES_PER_RETENTION: u64 = 4;
@@ -83,7 +85,7 @@ impl Archiver<'_> {
             return Err(format!("{series}: {gap}").into());
         }
         if horizon_ms > 0 {
-            super::super::at_leader::confirm_leadership(self.hosted).await?;
+            at_leader::confirm_leadership(self.hosted).await?;
             survey.expire(horizon_ms, &all).await?;
         }
         Ok(())
@@ -104,15 +106,27 @@ impl Archiver<'_> {
     /// The oldest time that must stay restorable, or 0. It counts from the broker group whose archive is furthest behind,
     /// because a restore needs all of them at one time.
     async fn horizon_ms(&self) -> Result<u64> {
-        let (retention_s, mut latest_ms) = (self.node.config().archive.retention_s, self.now_ms());
+        let retention_s = self.node.config().archive.retention_s;
         if retention_s == 0 {
             return Ok(0);
         }
+        let Some(mut latest_ms) = self.earliest_clock_ms().await else { return Ok(0) };
         for id in self.groups_in_service() {
             let all = Series::all(&self.archive.store, id).await?;
             latest_ms = latest_ms.min(all.iter().map(Series::latest_ms).max().unwrap_or(0));
         }
         Ok(latest_ms.saturating_sub(retention_s * 1000))
+    }
+
+    /// A leader whose clock is ahead expires messages early, so it must not expire their restore points too. `None` if
+    /// the group has other members and no node responds.
+    async fn earliest_clock_ms(&self) -> Option<u64> {
+        let clocks = health::of_peers(self.node).await.into_iter().filter_map(|(_, reply)| match reply {
+            PeerReply::Responded(health) => Some(health.report.checked_ms),
+            PeerReply::OlderRelease | PeerReply::Unreachable => None,
+        });
+        let is_alone = self.node.map().group(self.hosted.id()).is_some_and(|group| group.members.len() == 1);
+        Some(clocks.min().or(is_alone.then_some(u64::MAX))?.min(self.now_ms()))
     }
 
     fn report_gaps(&self, series: &Series, survey: &Survey, all: &[Series]) {
