@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::topic_config::SEGMENT_BYTES;
-use ledgermq_common::{PhysicalOffset, QueueId, features};
+use ledgermq_common::{QueueId, features};
 
 use crate::command::{ExpireMessages, ExpiryCause};
-use crate::consume_queue::SpanContent;
+use crate::consume_queue::{Span, SpanContent};
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::queue_reads::Isolation;
@@ -37,7 +37,7 @@ struct Measured {
     bytes: u64,
     expired_end: u64,
     /// The spans of a compacted batch share one record.
-    last_record: PhysicalOffset,
+    last_span: Option<Span>,
 }
 
 impl BrokerState {
@@ -128,7 +128,7 @@ impl BrokerState {
             .unwrap_or_else(|| Measured { conditions, ..Measured::default() });
         let from = of.steps.back().map_or(0, |(end, _)| *end).max(bounds.start);
         for span in self.spans_within(topic, queue, from..bounds.stable_end, Isolation::Uncommitted) {
-            let is_new = std::mem::replace(&mut of.last_record, span.physical) != span.physical;
+            let is_new = !of.last_span.replace(span).is_some_and(|last| span.continues(&last));
             let bytes = if is_new { u64::from(span.record_bytes) } else { 0 };
             match of.steps.back_mut() {
                 Some(last) if last.1 < step || bytes == 0 => *last = (span.end(), last.1 + bytes),

@@ -34,7 +34,7 @@ pub(crate) fn settings(config: &mut BrokerConfig) {
     config.storage.scrub_interval_s = 1;
 }
 
-fn configure(node: &Node, topic: &str, settings: Value) {
+pub(crate) fn configure(node: &Node, topic: &str, settings: Value) {
     kafka::admin(node, "PATCH", &format!("/v1/topics/{topic}/config"), &json!({ "settings": settings }));
 }
 
@@ -286,7 +286,7 @@ fn send_reminders(node: &Node, runtime: &Runtime) -> (TopicId, Vec<String>) {
     (topic, bodies)
 }
 
-fn propose(node: &Node, runtime: &Runtime, command: Command) -> Answer {
+pub(crate) fn propose(node: &Node, runtime: &Runtime, command: Command) -> Answer {
     let hosted = node.hosted();
     runtime.block_on(hosted.propose(command.encode(hosted.state().now()))).expect("committed")
 }

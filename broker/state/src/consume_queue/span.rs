@@ -114,6 +114,13 @@ impl Span {
         }
     }
 
+    /// Whether both are parts of one batch record. Equal addresses do not show that: in a kept file, a marker has the
+    /// address of the record after it.
+    pub fn continues(&self, earlier: &Self) -> bool {
+        let is_batch = |span: &Self| matches!(span.content, SpanContent::Batch { .. });
+        is_batch(self) && is_batch(earlier) && self.physical == earlier.physical
+    }
+
     /// An upper bound of the producers' timestamps. The index does not have that of a single record, so its store
     /// time stands in.
     pub fn max_timestamp(&self) -> i64 {

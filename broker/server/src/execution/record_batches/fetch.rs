@@ -194,8 +194,7 @@ impl<'a> Fetching<'a> {
                 return;
             }
             for span in spans {
-                let is_batch = matches!(span.content, SpanContent::Batch { .. });
-                if !(is_batch && selection.spans.last().is_some_and(|last| last.physical == span.physical)) {
+                if !selection.spans.last().is_some_and(|last| span.continues(last)) {
                     let bytes = u64::from(span.record_bytes.max(MARKER_BYTES));
                     let fits = selection.bytes + bytes <= budget && selection.messages < messages_max.into();
                     // A batch that begins before its span would repeat offsets of the response.

@@ -14,7 +14,7 @@ use super::{Client, admin, number, start, start_with, web};
 use crate::support::client::{Pull, Receive};
 use crate::support::{self, PATIENCE, eventually};
 
-const TOPIC: &str = "transfers";
+pub(super) const TOPIC: &str = "transfers";
 /// One in each of two broker groups.
 const PARTITIONS: [i32; 2] = [0, 7];
 
