@@ -225,8 +225,8 @@ pub use questions::{
 pub use queue_reads::{Isolation, QueueBounds, QueueRead, Visibility};
 pub use queue_sizes::QueueSizes;
 pub use relocation::{
-    Planning, RelocationError, RelocationLimits, RelocationStep, Relocator, SealError, SealLimits, SealStep,
-    Sealer,
+    Mobility, Occupant, Planning, QueuePart, RelocationError, RelocationLimits, RelocationStep, Relocator,
+    SealError, SealLimits, SealStep, Sealer,
 };
 pub use retention::{CarryPlan, LogPins, Pinned, RetentionView};
 pub use retries::{FailedMessage, LeftRetries, NotSentBack};

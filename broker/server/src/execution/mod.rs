@@ -51,6 +51,7 @@ mod dead_letters;
 mod delivery;
 mod directory;
 mod disk_room;
+mod evacuation;
 mod give_back;
 mod group_admin;
 mod group_options;

@@ -187,16 +187,26 @@ pub(super) async fn copy_to_log(hosted: &HostedGroup, reference: &mut DeadLetter
         return Ok(());
     }
     // Apply rejects a reference to a released record.
-    let Some(record) = read(hosted, at, reference.record_bytes)? else { return Ok(()) };
-    let copy =
-        CopyRecord::of_message(record, reference.in_batch).map_err(|error| unreadable(hosted, at, &error))?;
-    reference.record_bytes = copy.record.len() as u32;
-    reference.in_batch = reference.in_batch.map(|in_batch| InBatch { position: 0, ..in_batch });
+    let Some((copy, to_copy)) = copy_of(hosted, reference)? else { return Ok(()) };
     match hosted.propose(Command::CopyRecord(copy).encode(hosted.now())).await? {
-        Answer::Copied(at) => reference.physical = at,
+        Answer::Copied(physical) => *reference = DeadLetterRecord { physical, ..to_copy },
         other => return Err(unexpected("CopyRecord", &other)),
     }
     Ok(())
+}
+
+/// A copy of the message of a reference, and the reference to that copy, which still lacks its address.
+pub(super) fn copy_of(
+    hosted: &HostedGroup,
+    reference: &DeadLetterRecord,
+) -> Result<Option<(CopyRecord, DeadLetterRecord)>, Refused> {
+    let at = reference.physical;
+    let Some(record) = read(hosted, at, reference.record_bytes)? else { return Ok(None) };
+    let copy =
+        CopyRecord::of_message(record, reference.in_batch).map_err(|error| unreadable(hosted, at, &error))?;
+    let record_bytes = copy.record.len() as u32;
+    let in_batch = reference.in_batch.map(|in_batch| InBatch { position: 0, ..in_batch });
+    Ok(Some((copy, DeadLetterRecord { record_bytes, in_batch, ..reference.clone() })))
 }
 
 impl HostedGroup {

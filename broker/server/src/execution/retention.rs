@@ -6,7 +6,8 @@
 //! 2. carry: half messages and timers that alone hold old segments are stored once more at the end;
 //! 3. release: the oldest byte that is still referred to is written down. From then on every replica
 //!    purges its log and deletes its segments by itself (`raft-store`, `group/schedule`). What is not archived
-//!    is released only on a nearly full disk.
+//!    is released only on a nearly full disk;
+//! 4. the [size limit](super::size_limit) moves or expires what is still too much, and steps 2 and 3 are repeated.
 //!
 //! [Compaction](super::sealing) runs beside these steps.
 //!
@@ -24,8 +25,8 @@ use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_state::{
-    Answer, BrokerState, CarryPlan, Command, LogPins, Owed, Pinned, QueueSizes, ReleaseLog, TopicId,
-    encode_carried,
+    Answer, BrokerState, CarryPlan, Command, ExpireMessages, LogPins, Owed, Pinned, QueueSizes, ReleaseLog,
+    TopicId, encode_carried,
 };
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -33,6 +34,7 @@ use super::auto_creation::expire_idle_groups;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::relocation::keep_relocating;
 use super::sealing::keep_sealing;
+use super::size_limit::{self, SizePlan};
 use crate::defects::{self, Defect};
 
 /// Carried in one look, so that carrying never takes more of the disk than clients do.
@@ -108,18 +110,29 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
 async fn look_once(hosted: &Arc<HostedGroup>, sizes: &mut QueueSizes) -> Result<(), Ended> {
     let settings = hosted.settings.retention;
     let now = hosted.now();
-    let log_bytes_max = super::size_limit::retained_bytes(hosted).await?;
     let mut measured = std::mem::take(sizes);
     let plan = move |state: &BrokerState| {
-        let mut plans = state.expiry_plan(now, settings.retention_ms, log_bytes_max);
+        let mut plans = state.expiry_plan(now, settings.retention_ms, None);
         plans.extend(state.queue_size_plan(&mut measured, now, settings.retention_ms));
         (plans, measured)
     };
     let plans;
     (plans, *sizes) = look_at(hosted, plan).await?;
-    for plan in plans.into_iter().chain(super::size_limit::expire_kept(hosted, log_bytes_max).await?) {
+    expire(hosted, plans).await?;
+    carry_and_release(hosted, None).await?;
+    let SizePlan { evacuation, expiry, log_bytes_max } = size_limit::plan(hosted).await?;
+    expire(hosted, expiry).await?;
+    expire(hosted, evacuation.carry_out(hosted).await?).await?;
+    if log_bytes_max.is_some() {
+        carry_and_release(hosted, log_bytes_max).await?;
+    }
+    Ok(())
+}
+
+async fn expire(hosted: &HostedGroup, plans: Vec<ExpireMessages>) -> Result<(), Ended> {
+    for plan in plans {
         let topic = plan.topic;
-        match hosted.propose_on_full_disk(Command::ExpireMessages(plan).encode(now)).await? {
+        match hosted.propose_on_full_disk(Command::ExpireMessages(plan).encode(hosted.now())).await? {
             Answer::Expired { messages, unread } if unread > 0 => {
                 let topic = hosted.state.topic_by_id(topic).map(|topic| topic.name).unwrap_or_default();
                 tracing::warn!(group = %hosted.name(), topic, messages, unread, "messages expired unread");
@@ -129,6 +142,12 @@ async fn look_once(hosted: &Arc<HostedGroup>, sizes: &mut QueueSizes) -> Result<
             other => return Err(unexpected("ExpireMessages", &other)),
         }
     }
+    Ok(())
+}
+
+/// A rolled-back message holds the log only within its last `log_bytes_max`.
+async fn carry_and_release(hosted: &Arc<HostedGroup>, log_bytes_max: Option<u64>) -> Result<(), Ended> {
+    let (settings, now) = (hosted.settings.retention, hosted.now());
     let pins = look_at(hosted, BrokerState::log_pins).await?;
     if defects::is_active(Defect::OwedReleased) {
         return release(hosted, pins.without_owed()).await;

@@ -1,4 +1,9 @@
-//! Turns `topics.retention_bytes`, a limit on disk space, into the length of log whose messages are retained.
+//! Enforces `topics.retention_bytes`, a limit on disk space.
+//!
+//! | The start of the log | Its oldest messages | Kept files get what is left by |
+//! |---|---|---|
+//! | is at least half expired | are [evacuated](super::evacuation); only those that cannot move expire | the log after the cut |
+//! | otherwise | expire, with all older ones | the whole log |
 //!
 //! Segments count whole, including the active one and the preallocated next one. A replica can cut its log only at
 //! one of its own snapshots, which are at most a [`GAPS`]th of the limit apart. Messages therefore expire that far
@@ -11,15 +16,16 @@
 
 use std::sync::Arc;
 
-use ledgermq_common::PhysicalOffset;
+use ledgermq_common::{PhysicalOffset, features};
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::Retention;
 use ledgermq_state::ExpireMessages;
 
+use super::evacuation::{self, Evacuation};
 use super::hosted_group::HostedGroup;
 
 const GAPS: u64 = 8;
-/// Other files never reduce the retained log below this part of the limit.
+/// Other files never make messages expire within this part of the limit from the end of the log.
 const RETAINED_PART_MIN: u64 = 4;
 
 /// Removing a snapshot joins two gaps, so a limit needs twice [`GAPS`] of them.
@@ -27,47 +33,78 @@ pub fn snapshots_kept_max(limit: u64) -> usize {
     if limit == 0 { Retention::default().snapshots_kept_max } else { 2 * GAPS as usize }
 }
 
-/// Messages before the last so many bytes of the log expire. `None` without a limit.
-pub(super) async fn retained_bytes(hosted: &HostedGroup) -> Result<Option<u64>, NotExecuted> {
-    let limit = hosted.settings.retention.log_bytes_max;
-    if limit == 0 {
-        return Ok(None);
+/// What takes a group back within the limit.
+#[derive(Default)]
+pub(super) struct SizePlan {
+    pub(super) evacuation: Evacuation,
+    pub(super) expiry: Vec<ExpireMessages>,
+    /// If the log is to be shortened, the length that may stay.
+    pub(super) log_bytes_max: Option<u64>,
+}
+
+/// A place at which the log is to be cut.
+#[derive(Clone, Copy)]
+struct Cut {
+    /// The first segment that may stay.
+    start: u64,
+    /// Nothing below may be needed.
+    cleared: u64,
+}
+
+pub(super) async fn plan(hosted: &Arc<HostedGroup>) -> Result<SizePlan, NotExecuted> {
+    if hosted.settings.retention.log_bytes_max == 0 {
+        return Ok(SizePlan::default());
     }
-    let state = Arc::clone(&hosted.state);
-    let other_bytes =
-        hosted.beside.run(move || state.permanent_bytes()).await? + bytes_beside_segments(hosted).await?;
-    let end = hosted.state.log_end().get();
-    let (start, mut expired) = bounds(end, limit, other_bytes, hosted.group.segment_bytes());
+    let (snapshot_bytes, planner) = (bytes_beside_segments(hosted).await?, Arc::clone(hosted));
+    hosted.beside.run(move || plan_beside(&planner, snapshot_bytes)).await
+}
+
+fn plan_beside(hosted: &HostedGroup, snapshot_bytes: u64) -> SizePlan {
+    let (state, settings) = (&hosted.state, hosted.settings.retention);
+    let (limit, segment_bytes) = (settings.log_bytes_max, settings.segment_bytes);
+    let (released, end) = (state.retention_view().released_below.get(), state.log_end().get());
+    let (permanent_bytes, kept_bytes) = (state.permanent_bytes(), state.expiring_kept_bytes());
+    let cut = |kept_bytes, retained_min| {
+        let other_bytes = permanent_bytes + snapshot_bytes + kept_bytes;
+        on_full_disk(hosted, bounds(end, limit, other_bytes, retained_min, hosted.group.segment_bytes()))
+    };
+    let expiry_below = |cut: Cut| match cut.cleared > released {
+        true => state.expiry_plan(hosted.now(), settings.retention_ms, Some(end.saturating_sub(cut.cleared))),
+        false => Vec::new(),
+    };
+    let (moving, deleting) = (cut(kept_bytes, 0), cut(0, limit / RETAINED_PART_MIN));
+    let can_move = moving.cleared > released && state.feature_level() >= features::KEPT_FILES;
+    let evacuation =
+        can_move.then(|| evacuation::plan(hosted, PhysicalOffset(moving.cleared), limit / GAPS)).flatten();
+    let (mut expiry, cleared, start) = match &evacuation {
+        None => (expiry_below(deleting), deleting.cleared, released),
+        Some(evacuation) if evacuation.fixed.is_empty() => (Vec::new(), moving.cleared, moving.start),
+        Some(evacuation) => {
+            let cut = cut(kept_bytes, limit / RETAINED_PART_MIN);
+            let mut expiry = expiry_below(cut);
+            expiry.retain(|plan| evacuation.fixed.binary_search(&plan.topic).is_ok());
+            (expiry, moving.cleared, cut.start)
+        }
+    };
+    // Kept messages that can expire are older than those in the log, so they get the space that everything else leaves.
+    let segments = (end / segment_bytes + 2).saturating_sub(start.max(released) / segment_bytes);
+    let kept_bytes_max = limit.saturating_sub(segments * segment_bytes + permanent_bytes);
+    let spared_from = if deleting.cleared == 0 { end.saturating_sub(limit) } else { deleting.cleared };
+    expiry.extend(state.kept_expiry_plan(settings.retention_ms, kept_bytes_max, PhysicalOffset(spared_from)));
+    let log_bytes_max = (cleared > released).then(|| end.saturating_sub(cleared));
+    SizePlan { evacuation: evacuation.unwrap_or_default(), expiry, log_bytes_max }
+}
+
+/// Extends a cut to the leader's next snapshot if the disk is full.
+fn on_full_disk(hosted: &HostedGroup, (start, mut cleared): (u64, u64)) -> Cut {
     if !hosted.has_room_for_messages()
         && let Some(cut) = hosted.group.next_cut(PhysicalOffset(start))
         && cut > hosted.state.retention_view().released_below
         && let Some(reaching) = hosted.state.expiry_reaching(cut)
     {
-        expired = expired.max(reaching.get());
+        cleared = cleared.max(reaching.get());
     }
-    Ok(Some(if expired == 0 { limit } else { end.saturating_sub(expired) }))
-}
-
-/// Kept messages that can expire are older than those in the log, so they get the space that everything else leaves.
-pub(super) async fn expire_kept(
-    hosted: &HostedGroup,
-    retained_bytes: Option<u64>,
-) -> Result<Vec<ExpireMessages>, NotExecuted> {
-    let Some(retained_bytes) = retained_bytes else { return Ok(Vec::new()) };
-    let (state, settings) = (Arc::clone(&hosted.state), hosted.settings.retention);
-    let plan = move || {
-        let (start, end) = (state.retention_view().released_below.get(), state.log_end().get());
-        let segments = (end / settings.segment_bytes + 2).saturating_sub(start / settings.segment_bytes);
-        let bytes_max = settings
-            .log_bytes_max
-            .saturating_sub(segments * settings.segment_bytes + state.permanent_bytes());
-        state.kept_expiry_plan(
-            settings.retention_ms,
-            bytes_max,
-            PhysicalOffset(end.saturating_sub(retained_bytes)),
-        )
-    };
-    hosted.beside.run(plan).await
+    Cut { start, cleared }
 }
 
 /// The bytes of the snapshots, while they count against the limit.
@@ -83,8 +120,8 @@ async fn bytes_beside_segments(hosted: &HostedGroup) -> Result<u64, NotExecuted>
 }
 
 /// The first segment that may stay in a log that ends at `end`, and the offset below which messages expire.
-fn bounds(end: u64, limit: u64, other_bytes: u64, segment_bytes: u64) -> (u64, u64) {
-    let expired_max = end.saturating_sub((limit / RETAINED_PART_MIN).max(segment_bytes));
+fn bounds(end: u64, limit: u64, other_bytes: u64, retained_min: u64, segment_bytes: u64) -> (u64, u64) {
+    let expired_max = end.saturating_sub(retained_min.max(segment_bytes));
     let allowed = limit.saturating_sub(other_bytes) / segment_bytes;
     let excess = (end / segment_bytes + 2).saturating_sub(allowed);
     match excess.min(expired_max / segment_bytes) * segment_bytes {
@@ -99,11 +136,11 @@ mod tests {
 
     #[test]
     fn whole_segments_and_other_files_count_and_expiry_leaves_room_for_a_snapshot() {
-        assert_eq!(bounds(1499, 1600, 0, 100), (0, 0), "15 segments and the next one fit");
-        assert_eq!(bounds(1500, 1600, 0, 100), (100, 300));
-        assert_eq!(bounds(1599, 1600, 0, 100), (100, 300));
-        assert_eq!(bounds(1500, 1600, 250, 100), (400, 600));
-        assert_eq!(bounds(1550, 1600, 9000, 100), (1100, 1150), "the newest messages stay");
-        assert_eq!(bounds(1500, u64::MAX, 0, 100), (0, 0));
+        assert_eq!(bounds(1499, 1600, 0, 400, 100), (0, 0), "15 segments and the next one fit");
+        assert_eq!(bounds(1500, 1600, 0, 400, 100), (100, 300));
+        assert_eq!(bounds(1599, 1600, 0, 400, 100), (100, 300));
+        assert_eq!(bounds(1500, 1600, 250, 400, 100), (400, 600));
+        assert_eq!(bounds(1550, 1600, 9000, 400, 100), (1100, 1150), "the newest messages stay");
+        assert_eq!(bounds(1500, u64::MAX, 0, u64::MAX / 4, 100), (0, 0));
     }
 }

@@ -8,7 +8,7 @@ use tonic::transport::Endpoint;
 use crate::support::client::{Pull, id, message};
 use crate::support::{Client, Cluster, Node, eventually};
 
-const SEGMENT_BYTES: u64 = 32 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 32 << 20;
 
 fn start(retention_bytes: u64) -> Cluster {
     Cluster::start_with(1, |config| {
@@ -19,7 +19,7 @@ fn start(retention_bytes: u64) -> Cluster {
 }
 
 /// With the preallocated one.
-fn segments(node: &Node) -> usize {
+pub(crate) fn segments(node: &Node) -> usize {
     let files = std::fs::read_dir(node.config.storage.data_dir.join("groups/1/log")).expect("a directory");
     let names = files.map(|file| file.expect("an entry").file_name().to_string_lossy().into_owned());
     names.filter(|name| name.ends_with(".log") || name == "segment.tmp").count()

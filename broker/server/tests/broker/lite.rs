@@ -23,7 +23,7 @@ fn short() -> Receive {
     Receive { poll: Duration::from_millis(300), ..Receive::default() }
 }
 
-fn lite(lite_topic: &str, id: &str) -> Message {
+pub(crate) fn lite(lite_topic: &str, id: &str) -> Message {
     let mut message = message("rooms", id, id);
     message.system_properties.as_mut().expect("system properties").lite_topic = Some(lite_topic.to_owned());
     message

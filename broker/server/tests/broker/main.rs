@@ -45,6 +45,7 @@ mod repairs;
 mod responses;
 mod retention;
 mod several_groups;
+mod size_limit;
 mod start;
 mod support;
 mod three_nodes;

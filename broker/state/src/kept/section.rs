@@ -24,6 +24,8 @@ use crate::runs::{u32_at, u64_at};
 
 const ROW_BYTES: u64 = Span::BYTES as u64 + 12;
 const KEY_BYTES: u64 = 8;
+/// For a record with an id and one key.
+pub(crate) const INDEX_BYTES_PER_RECORD: u64 = ROW_BYTES + 2 * KEY_BYTES;
 const KEYS_PER_BUCKET: u64 = 64;
 const ROWS_PER_READ_MAX: usize = 256;
 

@@ -17,6 +17,11 @@ impl BrokerState {
         self.counted_sections(false).iter().map(|(.., bytes)| bytes).sum()
     }
 
+    /// Those of the other topics.
+    pub fn expiring_kept_bytes(&self) -> u64 {
+        self.counted_sections(true).iter().map(|(.., bytes)| bytes).sum()
+    }
+
     /// Expires the oldest kept messages of the other topics until `bytes_max` are left. It spares those that were at
     /// or after `spared_from` in the log.
     pub fn kept_expiry_plan(

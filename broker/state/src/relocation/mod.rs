@@ -3,10 +3,12 @@
 //! | Module | Subject |
 //! |---|---|
 //! | [`plan`] | on the leader: which queues, and up to which offsets |
+//! | [`evacuation`] | on the leader, at the size limit: what the oldest segments hold, and what of it can move |
 //! | this one, [`filter`] | reading a queue in chunks, whole or compacted |
 //! | [`jobs`], [`sealer`] | on every replica: the chunks become kept files |
 //! | [`relocator`] | at feature level 3, on the leader: the chunks become log entries |
 
+mod evacuation;
 mod filter;
 mod jobs;
 mod plan;
@@ -24,6 +26,7 @@ use crate::kept::file::is_kept;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::queue_reads::Isolation;
+pub use evacuation::{Mobility, Occupant, QueuePart};
 pub use plan::Planning;
 pub use relocator::{RelocationStep, Relocator};
 pub use sealer::{SealError, SealLimits, SealStep, Sealer};
@@ -145,7 +148,7 @@ impl Step<'_> {
 
 /// Groups the spans by their records. No group is empty.
 fn by_record(spans: &[Span]) -> impl DoubleEndedIterator<Item = &[Span]> {
-    spans.chunk_by(|a, b| a.physical == b.physical && matches!(a.content, SpanContent::Batch { .. }))
+    spans.chunk_by(|earlier, later| later.continues(earlier))
 }
 
 fn unreadable(span: &Span, reason: impl std::fmt::Display) -> RelocationError {

@@ -42,7 +42,7 @@ const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
 /// Offsets from which the bytes of a range are estimated.
 const SAMPLES: u64 = 16;
 /// Of one command.
-const SEALS_MAX: usize = 16_384;
+pub(super) const SEALS_MAX: usize = 16_384;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Planning {
@@ -100,7 +100,7 @@ impl QueueStatus {
     }
 
     /// The first offset that was never relocated.
-    fn own_start(&self) -> u64 {
+    pub(super) fn own_start(&self) -> u64 {
         self.bounds.start.max(self.relocation.cursor).max(self.relocation.former_end).max(self.kept.end)
     }
 
@@ -337,7 +337,7 @@ impl BrokerState {
     }
 
     /// The bytes that have to be written so that nothing of the queue remains below `below`.
-    fn cost(&self, status: &QueueStatus, below: PhysicalOffset) -> u64 {
+    pub(super) fn cost(&self, status: &QueueStatus, below: PhysicalOffset) -> u64 {
         let Pinning { has_lane, end } = self.pinning(status, below);
         let (lane, bytes) = (QueueKey::of_lane(status.relocation.lane), status.relocation.bytes);
         // Each span of a lane takes room in a command beside its record.

@@ -1,0 +1,118 @@
+//! What the log holds, for the decision between moving and deleting at `topics.retention_bytes`.
+
+use std::io;
+use std::ops::Range;
+
+use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, RETRY_TOPIC_PREFIX};
+use ledgermq_common::{PhysicalOffset, QueueId};
+
+use super::plan::{Pinning, SEALS_MAX};
+use crate::command::{Seal, SealQueues};
+use crate::kept::section::INDEX_BYTES_PER_RECORD;
+use crate::machine::BrokerState;
+use crate::names::{ConsumerGroupId, MessageType, TopicId};
+
+/// How the messages of a queue can leave their segments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mobility {
+    /// They can be sealed into kept files.
+    Sealable,
+    /// The dead-letter queue of this consumer group. Kept files cannot hold its references to messages.
+    DeadLetters(ConsumerGroupId),
+    /// They can only expire: those of lite topics, retry topics and dead-letter queues without a consumer group.
+    Fixed,
+}
+
+/// A queue with messages in the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Occupant {
+    pub topic: TopicId,
+    pub queue: QueueId,
+    pub mobility: Mobility,
+    /// Its offsets that need the log below the horizon.
+    pub logged: Range<u64>,
+    /// What kept files would need for them, without the messages that dead letters and retries refer to.
+    pub bytes: u64,
+    /// `None` if it needs nothing below the cut.
+    pub below_cut: Option<QueuePart>,
+}
+
+/// The messages of a queue that need the log below some place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueuePart {
+    /// The offset after the last message.
+    pub end: u64,
+    pub bytes: u64,
+}
+
+impl BrokerState {
+    /// The queues that need the log below `horizon`, which is at or after the planned `cut`. `None` if they hold more
+    /// than `bytes_max` there.
+    pub fn occupants(
+        &self,
+        cut: PhysicalOffset,
+        horizon: PhysicalOffset,
+        bytes_max: u64,
+    ) -> Option<Vec<Occupant>> {
+        let (mut occupants, mut total) = (Vec::new(), 0);
+        for topic in self.topics_with_messages() {
+            let Some(mobility) = self.mobility(topic) else { continue };
+            for (queue, _) in self.queues_with_messages(topic) {
+                let Some(occupant) = self.occupant(topic, queue, mobility, cut, horizon) else { continue };
+                total += occupant.bytes;
+                if total > bytes_max {
+                    return None;
+                }
+                occupants.push(occupant);
+            }
+        }
+        Some(occupants)
+    }
+
+    fn mobility(&self, topic: TopicId) -> Option<Mobility> {
+        let view = self.topic_by_id(topic)?;
+        if let Some(group) = view.name.strip_prefix(DEAD_LETTER_TOPIC_PREFIX) {
+            let group = self.consumer_group(group).filter(|_| self.applied_state().expires_by_size(topic));
+            return Some(group.map_or(Mobility::Fixed, |group| Mobility::DeadLetters(group.id)));
+        }
+        let is_fixed =
+            view.settings.message_type == MessageType::Lite || view.name.starts_with(RETRY_TOPIC_PREFIX);
+        Some(if is_fixed { Mobility::Fixed } else { Mobility::Sealable })
+    }
+
+    fn occupant(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        mobility: Mobility,
+        cut: PhysicalOffset,
+        horizon: PhysicalOffset,
+    ) -> Option<Occupant> {
+        let (status, (_, first)) = (self.queue_status(topic, queue)?, self.first_spans(topic, queue).next()?);
+        let (start, per_record) = (status.own_start(), u64::from(first.position() + first.count));
+        let part_below = |place| {
+            let Pinning { has_lane, end } = self.pinning(&status, place);
+            (has_lane || end > start).then(|| {
+                let end = end.max(start);
+                let index_bytes = (end - start) / per_record * INDEX_BYTES_PER_RECORD;
+                QueuePart { end, bytes: self.cost(&status, place) + index_bytes }
+            })
+        };
+        let QueuePart { end, bytes } = part_below(horizon)?;
+        Some(Occupant { topic, queue, mobility, logged: start..end, bytes, below_cut: part_below(cut) })
+    }
+
+    /// Seals each queue up to its offset, unless it is sealed that far.
+    pub fn seals_up_to(&self, ends: impl Iterator<Item = (TopicId, QueueId, u64)>) -> Vec<SealQueues> {
+        let seals = Vec::from_iter(ends.filter_map(|(topic, queue, end)| {
+            let seal = self.applied_state().seal_of((topic, queue.get()));
+            (end > seal.end).then_some(((topic, queue), Seal { end, ..seal }))
+        }));
+        seals.chunks(SEALS_MAX).map(|seals| SealQueues { seals: seals.to_vec() }).collect()
+    }
+
+    /// The free bytes on the disk of the kept files. Blocks.
+    pub fn kept_free_bytes(&self) -> io::Result<u64> {
+        self.kept_store().map_or(Ok(0), |store| store.free_bytes())
+    }
+}
