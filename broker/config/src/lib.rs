@@ -34,13 +34,15 @@ mod web;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+pub use ledgermq_access::Source;
 use ledgermq_common::NodeId;
 pub use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::RouteEndpoints;
-use ledgermq_listener::settings::{ClientCertificatesSection, ProxyProtocolSection};
-use ledgermq_oidc::OidcSection;
-use ledgermq_peers::{InvalidSetting, PeerTlsSection, settings};
-use ledgermq_schemas::SchemasSection;
+pub use ledgermq_listener::settings::{ClientCertificatesSection, NameField, PortName, ProxyProtocolSection};
+pub use ledgermq_oidc::OidcSection;
+use ledgermq_peers::settings;
+pub use ledgermq_peers::{InvalidSetting, PeerTlsMode, PeerTlsSection};
+pub use ledgermq_schemas::SchemasSection;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessSection;
@@ -654,7 +656,7 @@ mod tests {
             ("access.key_file = : must be set unless", |c| c.access.mode = AccessMode::Enforcing),
             ("tls.cert = x: tls.cert and tls.key must be set together", |c| c.tls.cert = "x".into()),
             ("peer_tls.mode = enforcing: needs peer_tls.secret, or", |c| {
-                c.peer_tls.mode = ledgermq_peers::PeerTlsMode::Enforcing;
+                c.peer_tls.mode = PeerTlsMode::Enforcing;
             }),
             ("raft.election_timeout_min_ms = 100: must be between 200", |c| {
                 c.raft.election_timeout_min_ms = 100;

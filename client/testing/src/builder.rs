@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
-use ledgermq_broker::BrokerConfig;
-use ledgermq_broker::config::{GroupEntry, NodeEntry, SEGMENT_SIZE_BYTES_MIN};
 use ledgermq_client::ClientOptions;
 use ledgermq_common::NodeId;
+use ledgermq_common::config::{Sources, load};
 
 use crate::NODES;
 use crate::cluster::Cluster;
-use crate::error::Result;
+use crate::config::{BrokerConfig, GroupEntry, NodeEntry, SEGMENT_SIZE_BYTES_MIN};
+use crate::error::{Error, Result};
+use crate::frozen::Frozen as _;
 use crate::network::Network;
 
 type Change = Box<dyn Fn(&mut BrokerConfig) + Send + Sync>;
@@ -20,6 +21,7 @@ type Change = Box<dyn Fn(&mut BrokerConfig) + Send + Sync>;
 /// # async fn example() -> ledgermq_testing::Result<()> {
 /// let cluster = ledgermq_testing::Cluster::builder()
 ///     .configure(|config| config.transactions.timeout_ms = 200)
+///     .set("topics.default_queues", "1")
 ///     .start()
 ///     .await?;
 /// # Ok(()) }
@@ -28,6 +30,7 @@ type Change = Box<dyn Fn(&mut BrokerConfig) + Send + Sync>;
 #[must_use = "call `start` to start the cluster"]
 pub struct ClusterBuilder {
     changes: Vec<Change>,
+    overrides: Vec<(String, String)>,
     pub(crate) client_options: ClientOptions,
 }
 
@@ -37,6 +40,14 @@ impl ClusterBuilder {
     /// The cluster depends on its own values of `node`, `nodes`, `groups`, `listen.client` and `listen.peer`.
     pub fn configure(mut self, change: impl Fn(&mut BrokerConfig) + Send + Sync + 'static) -> Self {
         self.changes.push(Box::new(change));
+        self
+    }
+
+    /// Sets a key of each node, as `ledgermq broker --set KEY=VALUE` does. It takes every key, including those that
+    /// [`BrokerConfig`] lacks, and overrides [`Self::configure`]. An unknown key or an invalid value fails
+    /// [`Self::start`].
+    pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.overrides.push((key.into(), value.into()));
         self
     }
 
@@ -51,7 +62,25 @@ impl ClusterBuilder {
         Cluster::start_from(self).await
     }
 
-    pub(crate) fn config_of(&self, node: NodeId, network: &Network, directory: &Path) -> BrokerConfig {
+    pub(crate) fn config_of(
+        &self,
+        node: NodeId,
+        network: &Network,
+        directory: &Path,
+    ) -> Result<ledgermq_broker::BrokerConfig> {
+        let config = self.configured(node, network, directory).thaw();
+        if self.overrides.is_empty() {
+            return Ok(config);
+        }
+        let failed = |reason: String| Error::Start { node, reason };
+        let file = directory.join(format!("node-{node}.toml"));
+        std::fs::write(&file, toml::to_string(&config).map_err(|error| failed(error.to_string()))?)?;
+        let sources = Sources::default().file(file);
+        let sources = self.overrides.iter().fold(sources, |sources, (key, value)| sources.flag(key, value));
+        load(&sources).map_err(|error| failed(error.to_string()))
+    }
+
+    fn configured(&self, node: NodeId, network: &Network, directory: &Path) -> BrokerConfig {
         let mut config = BrokerConfig::default();
         config.node.id = node.get();
         config.listen.client = network.client_address(node).to_string();

@@ -60,11 +60,12 @@ impl Cluster {
     pub(crate) async fn start_from(builder: ClusterBuilder) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("ledgermq-testing-").tempdir()?;
         let network = Network::new()?;
-        let nodes = NODES.map(|id| {
-            let config = builder.config_of(id, &network, directory.path());
-            (id, Node { config, running: Mutex::default(), transition: Mutex::default() })
-        });
-        let brokers = Arc::new(Brokers { nodes: nodes.into(), network, _directory: directory });
+        let node = |id| {
+            let config = builder.config_of(id, &network, directory.path())?;
+            Ok((id, Node { config, running: Mutex::default(), transition: Mutex::default() }))
+        };
+        let nodes = NODES.into_iter().map(node).collect::<Result<_>>()?;
+        let brokers = Arc::new(Brokers { nodes, network, _directory: directory });
         let mut outcome = Ok(());
         for start in NODES.map(|id| brokers.start(id, false)) {
             outcome = outcome.and(joined(start).await);

@@ -34,15 +34,15 @@
 
 mod builder;
 mod cluster;
+pub mod config;
 mod error;
+mod frozen;
 mod network;
 mod node;
 
 pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use error::{Error, Result};
-/// The broker's configuration, for [`ClusterBuilder::configure`].
-pub use ledgermq_broker::config;
 pub use ledgermq_client::TopicType;
 pub use ledgermq_common::NodeId;
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ledgermq_client::proto::admin::ShowTopicRequest;
 use ledgermq_client::{Client, ClientOptions, ConsumerOptions, Message, SendError};
 use ledgermq_testing::{Cluster, Error, NodeId, TopicType};
 
@@ -118,4 +119,29 @@ async fn an_invalid_configuration_is_reported_with_its_key() {
     let error =
         Cluster::builder().configure(|config| config.raft.heartbeat_ms = 1).start().await.unwrap_err();
     assert!(error.to_string().contains("raft.heartbeat_ms = 1: must be between"), "{error}");
+}
+
+#[tokio::test]
+async fn a_key_that_is_set_by_name_overrides_the_struct() {
+    let builder = Cluster::builder().set("topics.default_queues", "3").configure(|config| {
+        (config.topics.default_queues, config.cluster.name) = (5, "shop".to_owned());
+    });
+    let cluster = builder.start().await.unwrap();
+    cluster.create_topic("orders", TopicType::Normal).await.unwrap();
+    let admin = cluster.client().admin();
+    let topic = admin.show_topic(ShowTopicRequest { name: "orders".to_owned() }).await.unwrap();
+    assert_eq!(topic.queues.len(), 3);
+    assert_eq!(admin.cluster_status(Default::default()).await.unwrap().cluster, "shop");
+}
+
+#[tokio::test]
+async fn an_unknown_key_or_a_wrong_value_that_is_set_by_name_fails_the_start() {
+    for (key, value, reason) in [
+        ("raft.heartbeat", "100", "did you mean `raft.heartbeat_ms`?"),
+        ("raft.heartbeat_ms", "soon", "expected a whole number"),
+        ("raft.heartbeat_ms", "1", "raft.heartbeat_ms = 1: must be between"),
+    ] {
+        let error = Cluster::builder().set(key, value).start().await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
 }

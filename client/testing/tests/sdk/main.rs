@@ -6,4 +6,5 @@ mod consuming;
 mod examples;
 mod mutual_tls;
 mod producing;
+mod released_config;
 mod tracing_context;
