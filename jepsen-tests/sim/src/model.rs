@@ -17,6 +17,7 @@
 pub mod accounts;
 pub mod devices;
 mod leases;
+mod moved_letters;
 pub mod offsets;
 pub mod order;
 pub mod table;

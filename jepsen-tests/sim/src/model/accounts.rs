@@ -18,6 +18,7 @@ use ledgermq_state::{
     ResetId, ResetProgress, StoreBatch, StoredAt, TopicId,
 };
 
+use super::moved_letters::MovedLetters;
 use super::offsets::Offsets;
 use super::{Deliveries, Place, Stored, name_of};
 use crate::names::{Book, Reader};
@@ -35,6 +36,7 @@ pub struct Accounts {
     deliveries: BTreeMap<(Reader, Book), Deliveries>,
     /// In the order of the dead-letter queue of each group.
     letters: BTreeMap<Reader, Vec<(Place, DeadLetterReason)>>,
+    moved_letters: MovedLetters,
     offsets: Offsets,
     resets: Vec<ResetOf>,
     /// A reset that comes again moves nothing.
@@ -218,6 +220,18 @@ impl Accounts {
                     self.letters.entry(*reader).or_default().extend(more);
                 }
                 Some(result)
+            }
+            (Command::SendBack(command), Answer::SentBack(outcome)) => {
+                let reader = *self.readers.get(&command.consumer_group)?;
+                let moved =
+                    self.moved_letters.apply(self.letters.entry(reader).or_default(), command, *outcome);
+                let result = moved.and_then(|from| match from.filter(|_| reader == Reader::Ledger) {
+                    Some(from) => {
+                        self.with(command.consumer_group, Reader::LETTERS_OF, |of, _| of.move_letter(from))
+                    }
+                    None => Ok(()),
+                });
+                Some(named(index, result))
             }
             (Command::RedriveDeadLetters(redrive), Answer::Redriven(outcomes)) => {
                 let mut redriven = 0;

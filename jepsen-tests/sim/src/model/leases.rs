@@ -243,6 +243,16 @@ impl Deliveries {
         Ok(())
     }
 
+    /// Only the new offset can be redriven.
+    pub(super) fn move_letter(&mut self, from: QueueOffset) -> Result<(), String> {
+        let old = self.letters.get_mut(from.get() as usize).filter(|letter| !letter.is_redriven);
+        let old = old.ok_or_else(|| format!("dead letter {from} moves, and is not open"))?;
+        let new = *old;
+        old.is_redriven = true;
+        self.letters.push(new);
+        Ok(())
+    }
+
     /// Letters given back to the group.
     pub(super) fn redrive(
         &mut self,

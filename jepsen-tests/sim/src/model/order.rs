@@ -26,6 +26,7 @@ use ledgermq_state::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Place;
+use super::moved_letters::MovedLetters;
 use crate::names::{FIRST_QUEUES, ORDERED_GROUP, ORDERED_TOPIC, key_name, layout};
 
 /// A message group and the number of a send in it.
@@ -68,6 +69,7 @@ pub struct Order {
     attempts_max: u32,
     /// In the order of the dead-letter queue.
     letters: Vec<(Place, DeadLetterReason)>,
+    moved_letters: MovedLetters,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -113,6 +115,7 @@ impl Default for Order {
             granted: BTreeSet::new(),
             attempts_max: u32::MAX,
             letters: Vec::new(),
+            moved_letters: MovedLetters::default(),
         }
     }
 }
@@ -205,6 +208,11 @@ impl Order {
                 if Some(command.topic) == self.topic =>
             {
                 self.give_up(now, command, outcomes)
+            }
+            (Command::SendBack(command), Answer::SentBack(outcome))
+                if Some(command.consumer_group) == self.group =>
+            {
+                self.moved_letters.apply(&mut self.letters, command, *outcome).map(drop)
             }
             (Command::ExpireMessages(expire), Answer::Expired { .. }) if Some(expire.topic) == self.topic => {
                 for (queue, min) in &expire.queues {
