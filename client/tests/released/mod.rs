@@ -1,4 +1,5 @@
-//! Programs that were written against releases bee1e8e and 13f8ec9 must compile for ever. These checks run at compile time.
+//! Programs that were written against releases bee1e8e, 13f8ec9 and df06a8f must compile for ever. These checks run at
+//! compile time.
 //!
 //! If this module does not compile, a released type has gained or lost a field or variant. Do not update the lists:
 //! undo the change and add a new type or call instead.
@@ -28,6 +29,9 @@ macro_rules! enums {
         };)*
     };
 }
+
+#[rustfmt::skip]
+mod written_against_df06a8f;
 
 structs! {
     Credentials: access_key secret_key;
