@@ -2,11 +2,13 @@
 //! it. A test installs what is missing from this list by itself. `--releases` builds the earlier releases instead.
 
 use ledgermq_jepsen_tests::installation::{go, jars, node, python};
-use ledgermq_jepsen_tests::released::{self, FIRST, FOURTH, SECOND, THIRD};
+use ledgermq_jepsen_tests::released::{self, FIFTH, FIRST, FOURTH, SECOND, THIRD};
 
 fn main() -> anyhow::Result<()> {
     if std::env::args().any(|argument| argument == "--releases") {
-        return [FIRST, SECOND, THIRD, FOURTH].into_iter().try_for_each(|it| released::binary(it).map(drop));
+        return [FIRST, SECOND, THIRD, FOURTH, FIFTH]
+            .into_iter()
+            .try_for_each(|it| released::binary(it).map(drop));
     }
     for folder in ["python", "python4", "kafka/python", "mqtt"] {
         python(folder)?;

@@ -35,6 +35,7 @@ pub const FIRST: Release = Release { commit: "2d514bf", variable: "LEDGERMQ_RELE
 pub const SECOND: Release = Release { commit: "bee1e8e", variable: "LEDGERMQ_RELEASED_BINARY_BEE1E8E" };
 pub const THIRD: Release = Release { commit: "73eac03", variable: "LEDGERMQ_RELEASED_BINARY_73EAC03" };
 pub const FOURTH: Release = Release { commit: "13f8ec9", variable: "LEDGERMQ_RELEASED_BINARY_13F8EC9" };
+pub const FIFTH: Release = Release { commit: "df06a8f", variable: "LEDGERMQ_RELEASED_BINARY_DF06A8F" };
 
 #[derive(Debug, Deserialize)]
 pub struct Manifest {

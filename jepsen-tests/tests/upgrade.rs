@@ -1,9 +1,12 @@
-//! Data and processes of the releases 2d514bf, bee1e8e, 73eac03 and 13f8ec9 in the hands of this one.
+//! Data and processes of the releases 2d514bf, bee1e8e, 73eac03, 13f8ec9 and df06a8f in the hands of this one.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use ledgermq_client::Client;
+use ledgermq_client::proto::admin::NodeStatusRequest;
 use ledgermq_cluster::Member;
 use ledgermq_common::FeatureLevel;
 use ledgermq_jepsen_tests::bed::{Bed, binary};
@@ -29,6 +32,12 @@ async fn bed_of_released_data() -> Result<(Bed, Manifest)> {
 
 fn level(bed: &Bed) -> Result<Option<u64>> {
     Ok(bed.admin(&["cluster", "status"])?["groups"][0]["feature_level"].as_u64())
+}
+
+fn levels(bed: &Bed) -> Result<Vec<u64>> {
+    let status = bed.admin(&["cluster", "status"])?;
+    let groups = status["groups"].as_array().context("the list of groups")?;
+    Ok(groups.iter().filter_map(|group| group["feature_level"].as_u64()).collect())
 }
 
 /// Also once its operator has raised the group and every node was started again with that.
@@ -138,6 +147,64 @@ async fn a_cluster_of_the_fourth_release_is_rolled_to_this_one_and_back_without_
     roll_cluster_created_by(released::FOURTH, 3).await
 }
 
+/// Then it is rolled to this release again, and its feature level is raised to the newest, all under the same load.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_the_fifth_release_is_rolled_to_this_one_and_back_and_upgraded_for_good() -> Result<()> {
+    let old = released::binary(released::FIFTH)?;
+    let Some(interpreter) = interpreter()? else {
+        eprintln!("left out: this machine has no python3");
+        return Ok(());
+    };
+    let mut bed = Bed::make(|plan| (plan.binary, plan.groups) = (old.clone(), 2)).await?;
+    let mut roll = Roll::under_load(&bed, &interpreter)?;
+    for release in [binary()?, old.clone(), binary()?] {
+        roll.all_members(&mut bed, &release).await?;
+        ensure!(levels(&bed)? == [4, 4], "only an operator raises the feature level");
+    }
+    bed.admin(&["cluster", "upgrade"])?;
+    let newest = u64::from(FeatureLevel::NEWEST.get());
+    ensure!(levels(&bed)? == [newest, newest]);
+    roll.all_members(&mut bed, &binary()?).await?;
+    roll.finish()?;
+    bed.passed().await
+}
+
+/// Old and new replicas apply one log, whichever release leads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_of_both_releases_reach_the_same_state_at_level_4() -> Result<()> {
+    let old = released::binary(released::FIFTH)?;
+    let Some(interpreter) = interpreter()? else {
+        eprintln!("left out: this machine has no python3");
+        return Ok(());
+    };
+    let [of_new, of_old, _] = NODES;
+    let mut bed = Bed::stable(|plan| plan.binary = old).await?;
+    let mut roll = Roll::under_load(&bed, &interpreter)?;
+    roll.member(&mut bed, of_new, &binary()?).await?;
+    let (group, _) = bed.cluster.group_and_term(1).await?;
+    for leader in [of_new, of_old, of_new] {
+        bed.cluster.transfer(&group, leader).await?;
+        roll.load.wait_acks(200, WITHIN)?;
+    }
+    roll.finish()?;
+    let deadline = Instant::now() + WITHIN;
+    loop {
+        let mut states = BTreeSet::new();
+        for member in NODES {
+            let client = Client::connect(&bed.cluster.access_point(member)?, bed.cluster.options()).await?;
+            let status =
+                client.admin().node_status(NodeStatusRequest { with_state_digest: true }, WITHIN).await?;
+            let replicas = status.groups.into_iter().take(1).filter_map(|group| group.replica);
+            states.extend(replicas.map(|replica| (replica.digest_index, replica.state_digest)));
+        }
+        if states.len() == 1 && states.iter().all(|(_, digest)| !digest.is_empty()) {
+            return bed.passed().await;
+        }
+        ensure!(Instant::now() < deadline, "the replicas differ: {states:?}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
 /// The cluster has two broker groups and a nameserver.
 async fn roll_cluster_created_by(release: Release, feature_level: u64) -> Result<()> {
     let old = released::binary(release)?;
@@ -151,11 +218,24 @@ async fn roll_cluster_created_by(release: Release, feature_level: u64) -> Result
     bed.passed().await
 }
 
-/// Restarts every member with this release and then with `old`. No send may fail, and no message may be lost.
+/// Restarts every member with this release and then with `old`.
 async fn roll_and_back(bed: &mut Bed, interpreter: &Path, old: PathBuf) -> Result<()> {
-    let mut load = RecordedProcess::python_load(
-        interpreter,
-        &LoadPlan {
+    let mut roll = Roll::under_load(bed, interpreter)?;
+    for release in [binary()?, old] {
+        roll.all_members(bed, &release).await?;
+    }
+    roll.finish()
+}
+
+/// Restarts members while the unmodified SDK sends and receives.
+struct Roll {
+    load: RecordedProcess,
+    restarted_at: Vec<f64>,
+}
+
+impl Roll {
+    fn under_load(bed: &Bed, interpreter: &Path) -> Result<Self> {
+        let plan = LoadPlan {
             endpoints: bed.cluster.broker_access_points(),
             topic: "rolled".to_owned(),
             consumer_group: "rolled-consumers".to_owned(),
@@ -163,25 +243,31 @@ async fn roll_and_back(bed: &mut Bed, interpreter: &Path, old: PathBuf) -> Resul
             pause_ms: 4,
             consumer: "push",
             stderr: bed.cluster.dir().join("python-rolled.stderr"),
-        },
-    )?;
-    let mut restarted_at = Vec::new();
-    for release in [binary()?, old] {
-        for member in bed.cluster.members().collect::<Vec<_>>() {
-            load.wait_acks(200, WITHIN)?;
-            restarted_at.push(monotonic_s());
-            bed.cluster.set_binary(member, release.clone());
-            bed.restart(member).await?;
-        }
-        load.wait_acks(200, WITHIN)?;
+        };
+        Ok(Self { load: RecordedProcess::python_load(interpreter, &plan)?, restarted_at: Vec::new() })
     }
-    load.drain(Duration::from_secs(100))?;
-    let events = load.finish()?;
-    let verdict = judge(&events);
-    println!(
-        "rolled there and back: {verdict:?}; gaps {:?}",
-        Distribution::of(&gaps_ms(&events, &restarted_at))
-    );
-    ensure!(verdict.is_clean(), "{verdict:?}");
-    Ok(())
+
+    async fn member(&mut self, bed: &mut Bed, member: Member, release: &Path) -> Result<()> {
+        self.load.wait_acks(200, WITHIN)?;
+        self.restarted_at.push(monotonic_s());
+        bed.cluster.set_binary(member, release.to_owned());
+        bed.restart(member).await
+    }
+
+    async fn all_members(&mut self, bed: &mut Bed, release: &Path) -> Result<()> {
+        for member in bed.cluster.members().collect::<Vec<_>>() {
+            self.member(bed, member, release).await?;
+        }
+        self.load.wait_acks(200, WITHIN)
+    }
+
+    /// No send may have failed, and no message may be lost.
+    fn finish(mut self) -> Result<()> {
+        self.load.drain(Duration::from_secs(100))?;
+        let events = self.load.finish()?;
+        let verdict = judge(&events);
+        println!("rolled: {verdict:?}; gaps {:?}", Distribution::of(&gaps_ms(&events, &self.restarted_at)));
+        ensure!(verdict.is_clean(), "{verdict:?}");
+        Ok(())
+    }
 }
