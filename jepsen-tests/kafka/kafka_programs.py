@@ -30,18 +30,18 @@ def java_cases(main: str) -> list[str]:
     return [*java(HERE / "java", sorted(HERE.glob("java/*.java"))), main]
 
 
-def python(program: Path) -> list[str]:
-    """Returns the command that runs a program with the packages of the `requirements.txt` beside it."""
-    requirements = program.parent / "requirements.txt"
+def python(program: Path, folder: Path | None = None) -> list[str]:
+    """Returns the command that runs a program with the packages of the `requirements.txt` in the folder or beside it."""
+    requirements = (folder or program.parent) / "requirements.txt"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", str(requirements)]
     packages = installed("kafka-python", [requirements], sys.version, lambda to: [*pip, "--target", str(to)])
     return ["env", f"PYTHONPATH={packages}", sys.executable, str(program)]
 
 
-def franz_go() -> list[str]:
-    folder = HERE / "go"
+def franz_go(package: str = "") -> list[str]:
+    folder = HERE / "go" / package
     build = ["env", "CGO_ENABLED=0", "go", "build", "-C", str(folder), "-buildvcs=false", "-o"]
-    built = installed("kafka-go", [folder / "main.go", folder / "go.sum"], "", lambda to: [*build, f"{to}/program"])
+    built = installed("kafka-go", [folder / "main.go", HERE / "go/go.sum"], "", lambda to: [*build, f"{to}/program"])
     return [str(built / "program")]
 
 

@@ -56,3 +56,38 @@ async fn kafka_clients_observe_what_they_observe_with_apache_kafka() -> Result<(
     ensure!(killed.is_some(), "the suite ended before a leader was killed");
     bed.passed().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn producers_that_were_forgotten_while_idle_continue_without_an_error() -> Result<()> {
+    const IDLE_MS: i64 = 25 * 60 * 60 * 1_000;
+    if installation::lacks("kafka", &["python3", "javac", "mvn", "go", "kcat", "node", "npm"]) {
+        ensure!(std::env::var_os("CI").is_none(), "CI must have the tools for the Kafka clients");
+        return Ok(());
+    }
+    let mut bed = Bed::stable(|plan| (plan.kafka, plan.skewed_clocks) = (true, true)).await?;
+    let mut check = Command::new("python3")
+        .arg(installation::folder("kafka").join("idle/idle_producers.py"))
+        .arg(bed.cluster.kafka_bootstrap()?)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .context("starting python3")?;
+    let mut input = check.stdin.take().context("the input is piped")?;
+    let mut lines = BufReader::new(check.stdout.take().context("the output is piped")?).lines();
+    let mut report = Vec::new();
+    while let Some(line) = lines.next_line().await? {
+        if line == "half" {
+            // A broker follows a step of its clock at once only when it starts.
+            for broker in Vec::from_iter(bed.cluster.brokers()) {
+                bed.cluster.clock(broker)?.step_to(IDLE_MS)?;
+                bed.restart(broker).await?;
+            }
+            input.write_all(b"\n").await?;
+        } else {
+            report.push(line);
+        }
+    }
+    ensure!(check.wait().await?.success(), "{}", report.join("\n"));
+    bed.passed().await
+}

@@ -60,6 +60,8 @@ pub struct NewBatch {
     pub born_host: String,
     /// `None` if a client built the batch.
     pub packed: Option<Packed>,
+    /// The producer may have an earlier batch outstanding, so the leader must know that the predecessor is stored.
+    pub needs_predecessor: bool,
 }
 
 /// What the messages of a [packed](packing) send have in common.
@@ -92,6 +94,8 @@ pub enum BatchRejection {
     InvalidTransactionState(String),
     /// A limit on transactions is reached.
     Policy(String),
+    /// The batch needs its predecessor, and the broker group may have forgotten the producer.
+    UnknownProducer,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -213,6 +217,7 @@ impl NewBatch {
             value_bytes,
             born_host: born_host.to_owned(),
             packed: None,
+            needs_predecessor: false,
         })
     }
 

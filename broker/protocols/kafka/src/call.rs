@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::Front;
+use crate::produce::Signature;
 use crate::redirect::Redirects;
 use crate::transactions::{AddedPartitions, LastTransaction};
 
@@ -35,6 +36,7 @@ pub(crate) struct ConnectionState {
     pub redirects: Redirects,
     pub last_transaction: LastTransaction,
     pub added_partitions: AddedPartitions,
+    pub signature: Signature,
 }
 
 impl ConnectionState {
@@ -44,6 +46,7 @@ impl ConnectionState {
             redirects: Redirects::default(),
             last_transaction: LastTransaction::default(),
             added_partitions: AddedPartitions::default(),
+            signature: Signature::default(),
         }
     }
 }

@@ -21,6 +21,9 @@ pub(crate) const CLIENT_ID_CHARS_MAX: usize = 100;
 /// The Produce requests of one connection that have no response yet. Beyond either limit, it is not read.
 pub(crate) const PIPELINED_REQUESTS_MAX: usize = 256;
 pub(crate) const PIPELINED_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The pairs of a producer and a partition whose order a connection follows; about 64 bytes each. Beyond it, the
+/// table starts over.
+pub(crate) const ORDERED_PARTITIONS_MAX: usize = 50_000;
 /// Batches that are being validated on blocking threads, each with at most 32 MiB of content.
 pub(crate) const LONG_VALIDATIONS_MAX: usize = 8;
 

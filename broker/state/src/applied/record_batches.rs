@@ -120,7 +120,7 @@ impl Applied {
     }
 }
 
-fn sequence_of(header: &BatchHeader) -> Result<Option<ProducerSequence>, Refusal> {
+pub(super) fn sequence_of(header: &BatchHeader) -> Result<Option<ProducerSequence>, Refusal> {
     let is_transactional = header.is_transactional;
     let Ok(producer) = u64::try_from(header.producer.id) else {
         return if is_transactional { Err(Refusal::Malformed) } else { Ok(None) };

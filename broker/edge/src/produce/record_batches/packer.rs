@@ -164,6 +164,7 @@ impl Packer {
             value_bytes: self.value_bytes as u64,
             born_host,
             packed: self.shared,
+            needs_predecessor: false,
         })
     }
 }

@@ -93,6 +93,7 @@ fn write_batch(batch: &NewBatch) -> request::NewBatch {
         has_null_key: batch.has_null_key,
         value_bytes: batch.value_bytes,
         born_host: batch.born_host.clone(),
+        needs_predecessor: batch.needs_predecessor,
         packed: batch.packed.clone().map(|Packed { first_id, is_fifo, hidden }| request::Packed {
             first_id,
             is_fifo,
@@ -117,6 +118,7 @@ fn read_batch(batch: request::NewBatch) -> Result<NewBatch, Refused> {
         has_null_key: batch.has_null_key,
         value_bytes: batch.value_bytes,
         born_host: batch.born_host,
+        needs_predecessor: batch.needs_predecessor,
         packed: batch.packed.map(|request::Packed { first_id, is_fifo, hidden }| Packed {
             first_id,
             is_fifo,
@@ -217,6 +219,7 @@ fn write_appended(result: Result<Appended, BatchRejection>) -> reply::Appended {
             (Rejection::InvalidTransactionState, final_error(why))
         }
         Err(BatchRejection::Policy(why)) => (Rejection::Policy, final_error(why)),
+        Err(BatchRejection::UnknownProducer) => (Rejection::UnknownProducer, final_error(String::new())),
     };
     reply::Appended {
         refused: Some(write_refused(&refused)),
@@ -243,6 +246,7 @@ fn read_appended(appended: reply::Appended) -> Result<Appended, BatchRejection> 
         Rejection::StaleEpoch => BatchRejection::StaleEpoch(refused.message),
         Rejection::InvalidTransactionState => BatchRejection::InvalidTransactionState(refused.message),
         Rejection::Policy => BatchRejection::Policy(refused.message),
+        Rejection::UnknownProducer => BatchRejection::UnknownProducer,
     })
 }
 

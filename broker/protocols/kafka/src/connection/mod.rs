@@ -152,6 +152,7 @@ impl Connection {
             ApiKey::ApiVersions => {
                 let request: ApiVersionsRequest = decode(&call, body)?;
                 self.session.set_software(&request);
+                call.connection.signature.note_api_versions(call.version);
                 // Any node serves any request, so only the cluster must be the expected one (KIP-1242).
                 let clusters = request.cluster_id.zip(call.edge().topology().cluster());
                 let is_misrouted = clusters.is_some_and(|(expected, own)| expected != own.name);

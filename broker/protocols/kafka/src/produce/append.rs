@@ -6,6 +6,7 @@
 //! | not executed, because there was no leader in time | NOT_LEADER_OR_FOLLOWER |
 //! | possibly executed | REQUEST_TIMED_OUT |
 //! | the disks are nearly full | NOT_ENOUGH_REPLICAS |
+//! | the producer may have been forgotten | a [challenge](super::order) |
 
 use std::time::Duration;
 
@@ -105,6 +106,7 @@ fn rejection_of(rejection: BatchRejection) -> Rejection {
         BatchRejection::StaleEpoch(why) => Rejection::new(ErrorCode::INVALID_PRODUCER_EPOCH, why),
         BatchRejection::InvalidTransactionState(why) => Rejection::new(ErrorCode::INVALID_TXN_STATE, why),
         BatchRejection::Policy(why) => Rejection::new(ErrorCode::POLICY_VIOLATION, why),
+        BatchRejection::UnknownProducer => super::order::challenge(),
     }
 }
 

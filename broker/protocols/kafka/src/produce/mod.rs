@@ -1,7 +1,9 @@
 //! Produce: [`prepare`] authorizes and validates the batches of a request, the [`Pipeline`] orders them, and
 //! [`append`] has a leader store them. Every `acks` value waits for a majority's disks; with 0 nothing is answered.
+//! [`order`] keeps the successor of a rejected batch from being stored.
 
 mod append;
+mod order;
 mod pipeline;
 mod rules;
 
@@ -16,6 +18,8 @@ use ledgermq_kafka::{
 };
 use ledgermq_records::{Batch, BatchError, CONTENT_BYTES_MAX, Codec};
 
+pub(crate) use self::order::Signature;
+use self::order::Step;
 pub(crate) use self::pipeline::Pipeline;
 use self::rules::Rules;
 use crate::Call;
@@ -39,6 +43,7 @@ pub(crate) struct Prepared {
     /// Complete for the partitions that were rejected.
     response: ProduceResponse,
     batches: Vec<Accepted>,
+    rejected: Vec<(Step, ErrorCode)>,
 }
 
 struct Accepted {
@@ -46,6 +51,8 @@ struct Accepted {
     /// The indexes of the topic and of the partition in the response.
     position: (usize, usize),
     batch: NewBatch,
+    /// `None` without a producer id, and with `acks=0`, where nothing is retried.
+    step: Option<Step>,
 }
 
 /// Why the batch of a partition is not stored.
@@ -55,11 +62,13 @@ struct Rejection {
     message: Option<String>,
     /// The index of the offending record.
     record: Option<u32>,
+    /// See [`order`].
+    is_challenge: bool,
 }
 
 impl Rejection {
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: Some(message.into()), record: None }
+        Self { message: Some(message.into()), ..code.into() }
     }
 
     /// The offset is -1: a 0 could be taken for a real one.
@@ -81,7 +90,7 @@ impl Rejection {
 
 impl From<ErrorCode> for Rejection {
     fn from(code: ErrorCode) -> Self {
-        Self { code, message: None, record: None }
+        Self { code, message: None, record: None, is_challenge: false }
     }
 }
 
@@ -115,21 +124,27 @@ pub(crate) async fn prepare(call: &Call, request: ProduceRequest) -> Prepared {
         inline_bytes: 0,
     };
     let (mut responses, mut batches) = (Vec::with_capacity(topic_data.len()), Vec::new());
+    let mut rejected = Vec::new();
     for data in topic_data {
-        let topic = Topic::identify(call, (&data.name, data.topic_id), |name| Intent::Produce(name)).await;
+        let named = (data.name.as_str(), data.topic_id);
+        let topic = Topic::identify(call, named, |name| Intent::Produce(name)).await;
         let mut partition_responses = Vec::with_capacity(data.partition_data.len());
         for data in data.partition_data {
             let (index, position) = (data.index, (responses.len(), partition_responses.len()));
+            let step = Step::of(call, named, &data).filter(|_| acks != 0);
             partition_responses.push(match checker.check(&topic, data).await {
                 Ok((group, batch, log_append_time_ms)) => {
-                    batches.push(Accepted { group, position, batch });
+                    batches.push(Accepted { group, position, batch, step });
                     PartitionProduceResponse {
                         index,
                         log_append_time_ms,
                         ..PartitionProduceResponse::default()
                     }
                 }
-                Err(rejection) => rejection.into_response(index),
+                Err(rejection) => {
+                    rejected.extend(step.map(|step| (step, rejection.code)));
+                    rejection.into_response(index)
+                }
             });
         }
         responses.push(TopicProduceResponse {
@@ -139,7 +154,7 @@ pub(crate) async fn prepare(call: &Call, request: ProduceRequest) -> Prepared {
         });
     }
     if let Some(id) = transactional_id.filter(|_| call.version >= ADDS_PARTITIONS_SINCE_VERSION) {
-        add_to_transaction(call, &id, &mut batches, &mut responses).await;
+        add_to_transaction(call, &id, &mut batches, &mut rejected, &mut responses).await;
     }
     Prepared {
         context: call.context_for(timeout_ms),
@@ -148,6 +163,7 @@ pub(crate) async fn prepare(call: &Call, request: ProduceRequest) -> Prepared {
         is_answered: acks != 0,
         response: ProduceResponse { responses, throttle_time_ms: 0 },
         batches,
+        rejected,
     }
 }
 
@@ -157,6 +173,7 @@ async fn add_to_transaction(
     call: &Call,
     id: &str,
     batches: &mut Vec<Accepted>,
+    rejected: &mut Vec<(Step, ErrorCode)>,
     responses: &mut [TopicProduceResponse],
 ) {
     let is_transactional = |of: &Accepted| of.batch.batch.header().is_transactional;
@@ -173,7 +190,8 @@ async fn add_to_transaction(
     if let Err(code) =
         crate::transactions::add_produced(call, id, (producer.id, producer.epoch), partitions).await
     {
-        for Accepted { position, .. } in batches.extract_if(.., |of| is_transactional(of)) {
+        for Accepted { position, step, .. } in batches.extract_if(.., |of| is_transactional(of)) {
+            rejected.extend(step.map(|step| (step, code)));
             let response = &mut responses[position.0].partition_responses[position.1];
             *response = Rejection::from(code).into_response(response.index);
         }

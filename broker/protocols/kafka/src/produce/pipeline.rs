@@ -21,6 +21,7 @@ use ledgermq_edge::request::records::NewBatch;
 use ledgermq_kafka::{ApiKey, ErrorCode, ProduceRequest, encode_response};
 
 use super::append::{Outcome, append};
+use super::order::{Order, Step};
 use super::{Accepted, Prepared};
 use crate::Front;
 use crate::connection::{Closed, Memory, Output};
@@ -39,6 +40,7 @@ pub(crate) struct Pipeline {
     first_number: u64,
     bytes: usize,
     lanes: BTreeMap<GroupName, Lane>,
+    order: Order,
     commands: FuturesUnordered<BoxFuture<'static, (GroupName, Vec<Target>, Outcome)>>,
     failure: Option<Closed>,
 }
@@ -62,19 +64,32 @@ struct Lane {
 struct Target {
     request: u64,
     position: (usize, usize),
+    step: Option<Step>,
 }
 
 impl Pipeline {
     pub fn new(front: Front, output: Output) -> Self {
-        let (requests, lanes, commands) = Default::default();
-        Self { front, output, requests, first_number: 0, bytes: 0, lanes, commands, failure: None }
+        let (requests, lanes, order, commands) = Default::default();
+        Self { front, output, requests, first_number: 0, bytes: 0, lanes, order, commands, failure: None }
     }
 
     /// Queues a request of `bytes`. It starts when the connection next waits.
     pub fn submit(&mut self, mut prepared: Prepared, bytes: usize, memory: Memory) {
+        for (step, code) in std::mem::take(&mut prepared.rejected) {
+            self.order.note_arrival(step);
+            self.order.note_rejection(step, code.into());
+        }
         let (request, open) = (self.first_number + self.requests.len() as u64, prepared.batches.len());
-        for Accepted { group, position, batch } in std::mem::take(&mut prepared.batches) {
-            self.lanes.entry(group).or_default().waiting.push_back((Target { request, position }, batch));
+        for Accepted { group, position, batch, step } in std::mem::take(&mut prepared.batches) {
+            let step = if self.requests.is_empty() { step } else { step.map(Step::pipelined) };
+            if let Some(step) = step {
+                self.order.note_arrival(step);
+            }
+            self.lanes
+                .entry(group)
+                .or_default()
+                .waiting
+                .push_back((Target { request, position, step }, batch));
         }
         self.bytes += bytes;
         self.requests.push_back(InFlight { prepared, open, bytes, _memory: memory });
@@ -165,8 +180,9 @@ impl Pipeline {
             let (mut targets, mut batches, mut bytes) = (Vec::new(), Vec::new(), 0);
             while bytes < COMMAND_BYTES
                 && batches.len() < COMMAND_BATCHES
-                && let Some((target, batch)) = lane.waiting.pop_front()
+                && let Some((target, mut batch)) = lane.waiting.pop_front()
             {
+                batch.needs_predecessor = target.step.is_some_and(|step| !self.order.confirms(step));
                 bytes += batch.bytes();
                 targets.push(target);
                 batches.push(batch);
@@ -186,7 +202,8 @@ impl Pipeline {
     fn complete(&mut self, targets: &[Target], outcome: Outcome) {
         assert_eq!(targets.len(), outcome.results.len(), "each batch has a result");
         let throttle_time_ms = outcome.throttle_time.as_millis().try_into().unwrap_or(i32::MAX);
-        for (Target { request, position: (topic, partition) }, result) in targets.iter().zip(outcome.results)
+        for (Target { request, position: (topic, partition), step }, result) in
+            targets.iter().zip(outcome.results)
         {
             let request = &mut self.requests[(request - self.first_number) as usize];
             request.open -= 1;
@@ -195,13 +212,21 @@ impl Pipeline {
             let response = &mut response.responses[*topic].partition_responses[*partition];
             match result {
                 Ok(appended) => {
+                    if let Some(step) = *step {
+                        self.order.note_stored(step);
+                    }
                     response.base_offset = appended.offset.get().cast_signed();
                     response.log_start_offset = appended.queue_start.get().cast_signed();
                     if appended.is_repeat && response.log_append_time_ms >= 0 {
                         response.log_append_time_ms = appended.stored_at.get().cast_signed();
                     }
                 }
-                Err(rejection) => *response = rejection.into_response(response.index),
+                Err(mut rejection) => {
+                    if let Some(step) = *step {
+                        rejection = self.order.note_rejection(step, rejection);
+                    }
+                    *response = rejection.into_response(response.index);
+                }
             }
         }
     }

@@ -8,6 +8,7 @@
 //! | a record without a key, in a compacted topic | ILLEGAL_MESSAGE_KEY |
 //! | the topic is not writable | FORBIDDEN |
 //! | it was packed from a send that has to be stored as single records | PRECONDITION_FAILED |
+//! | its producer's previous batch may be missing | see [`predecessors`] |
 //! | a quota, a full disk, too many bytes in flight | as for a [send](crate::execution::produce) |
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -25,10 +26,10 @@ use ledgermq_edge::request::{
 use ledgermq_records::Origin;
 use ledgermq_state::{
     Answer, AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchRefusal, BatchSource, Generation,
-    Refusal, SequenceRefusal, StoredAt, TopicView,
+    Refusal, StoredAt, TopicView,
 };
 
-use super::no_such_queue;
+use super::{no_such_queue, predecessors};
 use crate::execution::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use crate::execution::produce::{enter_log, latest_start};
 use crate::execution::{offsets, topic_config};
@@ -245,7 +246,7 @@ fn admit(hosted: &HostedGroup, context: &CallContext, pending: &[Pending<'_>]) -
     admission
 }
 
-/// Proposes as many of the batches as fit into one command, and returns their number.
+/// Decides about as many of the batches as fit into one command, and returns their number.
 async fn propose_first(
     hosted: &HostedGroup,
     context: &CallContext,
@@ -257,7 +258,19 @@ async fn propose_first(
         bytes += AppendBatches::bytes_of(&of.record);
         bytes <= COMMAND_BYTES
     });
-    let pending = &pending[..fitting.count().max(1)];
+    let taken = &pending[..fitting.count().max(1)];
+    let screened = Vec::from_iter(taken.iter().map(|of| (of.batch, &of.record)));
+    let mut rejections = predecessors::screen(hosted, &screened).await?;
+    let mut pending = Vec::with_capacity(taken.len());
+    for (position, of) in taken.iter().enumerate() {
+        match rejections.remove(&position) {
+            Some(rejection) => results[of.index] = Some(Err(rejection)),
+            None => pending.push(of),
+        }
+    }
+    if pending.is_empty() {
+        return Ok(taken.len());
+    }
     let batches = pending.iter().map(|of| (Generation(of.batch.generation), of.record.clone()));
     let command = AppendBatches { batches: batches.collect() };
     let _room = enter_log(hosted, command.bytes(), context).await?;
@@ -265,7 +278,7 @@ async fn propose_first(
         Answer::BatchesAppended(answers) => answers,
         other => return Err(unexpected("AppendBatches", &other)),
     };
-    for (Pending { index, batch, topic, record }, answer) in pending.iter().zip(answers) {
+    for (Pending { index, batch, topic, record }, answer) in pending.into_iter().zip(answers) {
         if answer.is_ok_and(|at| !at.repeated) {
             let (messages, bytes) = (record.count() as usize, batch.value_bytes as usize);
             hosted.history.count_stored_batch(topic.id, messages, bytes);
@@ -274,7 +287,7 @@ async fn propose_first(
         let result = answer.map(|at| appended(hosted, topic, at, tells_address(batch)));
         results[*index] = Some(result.map_err(|refusal| rejection(refusal, topic, record)));
     }
-    Ok(pending.len())
+    Ok(taken.len())
 }
 
 fn tells_address(batch: &NewBatch) -> bool {
@@ -301,16 +314,6 @@ fn rejection(refusal: BatchRefusal, topic: &TopicView, record: &BatchRecord) -> 
     match refusal {
         BatchRefusal::Refused(Refusal::QueueUnknown) => no_such_queue(topic, record.queue).into(),
         BatchRefusal::Refused(refusal) => refused(refusal, &topic.name).into(),
-        BatchRefusal::Sequence(refusal) => {
-            let kind = match refusal {
-                SequenceRefusal::OutOfOrder { .. } => BatchRejection::OutOfOrderSequence,
-                SequenceRefusal::StaleEpoch { .. } => BatchRejection::StaleEpoch,
-                SequenceRefusal::NotInTransaction | SequenceRefusal::TransactionOpen => {
-                    BatchRejection::InvalidTransactionState
-                }
-                SequenceRefusal::TooManyRanges => BatchRejection::Policy,
-            };
-            kind(refusal.to_string())
-        }
+        BatchRefusal::Sequence(refusal) => predecessors::rejection_of(refusal),
     }
 }

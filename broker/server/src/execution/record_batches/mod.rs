@@ -2,7 +2,7 @@
 //!
 //! | Module | Request |
 //! |---|---|
-//! | [`append`] | Append, and sends that become one batch record |
+//! | [`append`] | Append, and sends that become one batch record; [`predecessors`] keeps a producer's batches in order |
 //! | [`fetch`] | Fetch; [`watchers`] wakes its long polls |
 //! | [`seek`] | Seek |
 //! | [`latest`] | Latest |
@@ -12,6 +12,7 @@ pub(super) mod append;
 mod fetch;
 mod latest;
 pub(super) mod opened;
+mod predecessors;
 mod seek;
 mod timestamp;
 pub(super) mod watchers;

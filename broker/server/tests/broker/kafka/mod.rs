@@ -13,6 +13,7 @@ mod histories;
 mod kept;
 mod on_call;
 mod other_protocols;
+mod producer_order;
 mod replicas;
 mod tombstones;
 mod topic_ids;

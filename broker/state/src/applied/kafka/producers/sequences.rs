@@ -8,16 +8,21 @@
 //! | has the next sequence number, or 0 in a new epoch | stored |
 //! | is the first of a producer that the table may have forgotten | stored |
 //! | anything else | `OutOfOrder` |
+//!
+//! The first batch of such a producer may be the successor of a rejected one, so the leader proposes it only if it
+//! knows better (ADR 0075).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_records::BatchHeader;
 
 use super::{EXPIRED_PER_COMMAND_MAX, PRODUCER_IDLE_MS};
 use crate::applied::Applied;
 use crate::defects::{self, Defect};
 use crate::encoded::encoded_fields;
+use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::records::{Alone, RecordKey, alone, in_map};
 
@@ -37,6 +42,19 @@ pub struct ProducerSequence {
     pub epoch: u16,
     pub first_sequence: u32,
     pub is_transactional: bool,
+}
+
+impl ProducerSequence {
+    /// `None` if the batch has no producer id, or no valid epoch and sequence number.
+    pub fn of(header: &BatchHeader) -> Option<Self> {
+        crate::applied::record_batches::sequence_of(header).ok().flatten()
+    }
+
+    /// The position of the batch that follows this one of `count` messages.
+    #[must_use]
+    pub fn after(self, count: u32) -> Self {
+        Self { first_sequence: self.first_sequence.wrapping_add(count) & SEQUENCE_MASK, ..self }
+    }
 }
 
 /// Why a batch was not stored.
@@ -224,5 +242,39 @@ impl Applied {
         for key in self.producers.sequences.table.keys().copied().collect::<Vec<_>>() {
             self.forget_sequence(key);
         }
+    }
+}
+
+impl BrokerState {
+    /// What apply would now decide about a batch of `count` messages: `true` for the next batch or a retry, and
+    /// `false` for one that it would store only because the producer may have been forgotten.
+    pub fn is_batch_in_order(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        of: ProducerSequence,
+        count: u32,
+    ) -> Result<bool, SequenceRefusal> {
+        let applied = self.applied_state();
+        let (sequences, participant) = (&applied.producers.sequences, &applied.producers.participant);
+        let incarnation = participant.incarnation(of)?;
+        let expected = match sequences.table.get(&(topic, queue.get(), of.producer)) {
+            Some(known) if (known.epoch, known.incarnation) == (of.epoch, incarnation) => {
+                if known.batches.iter().any(|at| (at.first_sequence, at.count) == (of.first_sequence, count))
+                {
+                    return Ok(true);
+                }
+                known.next()
+            }
+            Some(known) if known.epoch > of.epoch && !of.is_transactional => {
+                return Err(SequenceRefusal::StaleEpoch { current: known.epoch });
+            }
+            None if of.producer <= sequences.forgotten && of.first_sequence != 0 => {
+                return participant.check_batch(of).map(|()| false);
+            }
+            Some(_) | None => 0,
+        };
+        participant.check_batch(of)?;
+        if of.first_sequence == expected { Ok(true) } else { Err(SequenceRefusal::OutOfOrder { expected }) }
     }
 }
