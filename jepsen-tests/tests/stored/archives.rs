@@ -11,7 +11,7 @@ use ruzstd::decoding::StreamingDecoder;
 use serde_json::Value;
 
 use crate::support::{Brokers, NODES, text};
-use crate::{compaction, messages, streams};
+use crate::{compaction, directory, messages, streams};
 
 /// What the brokers start with.
 #[derive(Clone, Copy)]
@@ -19,6 +19,7 @@ pub enum Start {
     AllData,
     /// Node 2 has an empty disk, and then leads.
     LostDisk,
+    /// The backup, or else the continuous archive, is restored.
     Backup,
 }
 
@@ -29,9 +30,9 @@ pub fn open(name: &str, start: Start, edit: impl FnOnce(String) -> String) -> Re
         let dir = plan.dir.clone();
         unpack(name, &dir)?;
         manifest = serde_json::from_slice(&fs::read(dir.join("manifest.json"))?)?;
-        plan.administrator = manifest.get("users").map(|_| credentials(&manifest, "root"));
         let file = dir.join("broker-1.toml");
         let mut config = edit(fs::read_to_string(&file)?);
+        plan.administrator = config.contains("access-key").then(|| credentials(&manifest, "root"));
         for secret in ["access-key", "cluster-secret"] {
             // The plan writes an `access-key` of its own.
             let kept = dir.join(format!("released-{secret}"));
@@ -41,15 +42,23 @@ pub fn open(name: &str, start: Start, edit: impl FnOnce(String) -> String) -> Re
             }
         }
         fs::write(&file, &config)?;
+        let has_archive = dir.join("archive").exists();
+        if has_archive {
+            // A restored cluster is a new one, and needs an archive of its own.
+            let archive = dir.join(if matches!(start, Start::Backup) { "archive-2" } else { "archive" });
+            plan.broker_settings.push(format!("archive.url={}", archive.display()));
+        }
         match start {
             Start::AllData => {}
             Start::LostDisk => fs::remove_dir_all(dir.join("broker-2"))?,
             Start::Backup => {
                 NODES.iter().try_for_each(|member| fs::remove_dir_all(dir.join(member.to_string())))?;
-                // `restore` takes no standby group.
-                fs::write(&file, config.replace("standby = true\n", ""))?;
+                if !has_archive {
+                    // `restore` takes no standby group from these backups.
+                    fs::write(&file, config.replace("standby = true\n", ""))?;
+                }
                 for how in ["--check", "--config=broker-1.toml"] {
-                    let words = ["restore", "--from", "backup", how];
+                    let words = ["restore", "--from", if has_archive { "archive" } else { "backup" }, how];
                     let output = Command::new(&plan.binary).args(words).current_dir(&dir).output()?;
                     ensure!(output.status.success(), "{output:?}");
                 }
@@ -66,8 +75,13 @@ pub fn open(name: &str, start: Start, edit: impl FnOnce(String) -> String) -> Re
     Ok((brokers, manifest))
 }
 
+/// The manifest of df06a8f lists no passwords, because they follow from the names.
 pub fn credentials(manifest: &Value, user: &str) -> Credentials {
-    Credentials { access_key: user.to_owned(), secret_key: text(&manifest["users"][user]).to_owned() }
+    let secret_key = match manifest.get("users") {
+        Some(users) => text(&users[user]).to_owned(),
+        None => format!("{user}-of-test-data"),
+    };
+    Credentials { access_key: user.to_owned(), secret_key }
 }
 
 /// Unpacks the contents of the archive's only folder.
@@ -105,4 +119,9 @@ fn streams_of_13f8ec9_are_all_there() -> Result<()> {
 #[test]
 fn a_compaction_pass_of_13f8ec9_is_finished_at_the_newest_level() -> Result<()> {
     compaction::check(Start::AllData)
+}
+
+#[test]
+fn data_of_df06a8f_is_all_there() -> Result<()> {
+    directory::check(Start::AllData)
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::archives::Start;
-use crate::{compaction, messages, streams};
+use crate::{compaction, directory, messages, streams};
 
 fn check_all(start: Start) -> Result<()> {
     ["bee1e8e", "73eac03", "13f8ec9"].into_iter().try_for_each(|release| messages::check(release, start))?;
@@ -19,4 +19,14 @@ fn released_data_reaches_a_node_with_an_empty_disk() -> Result<()> {
 #[test]
 fn released_backups_are_restored() -> Result<()> {
     check_all(Start::Backup)
+}
+
+#[test]
+fn kept_files_of_df06a8f_reach_a_node_with_an_empty_disk() -> Result<()> {
+    directory::check(Start::LostDisk)
+}
+
+#[test]
+fn the_archive_of_df06a8f_is_restored() -> Result<()> {
+    directory::check(Start::Backup)
 }

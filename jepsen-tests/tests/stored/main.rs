@@ -4,6 +4,8 @@ mod archives;
 mod compaction;
 mod copies;
 mod damage;
+mod directory;
+mod http;
 #[expect(dead_code, reason = "the tests of the broker use the rest of it")]
 #[path = "../../../broker/server/tests/broker/kafka/client.rs"]
 mod kafka;

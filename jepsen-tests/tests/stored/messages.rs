@@ -49,7 +49,7 @@ fn check_view(brokers: &Brokers, view: &str, then: &Value) {
 }
 
 /// A later release may add fields.
-fn assert_kept(then: &Value, now: &Value, path: &str) {
+pub fn assert_kept(then: &Value, now: &Value, path: &str) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             for (key, then) in then.iter().filter(|(key, _)| !TRANSIENT.contains(&key.as_str())) {
@@ -64,8 +64,13 @@ fn assert_kept(then: &Value, now: &Value, path: &str) {
 }
 
 /// The id of a received message, of a message in the manifest, or the id itself.
-fn id(message: &Value) -> &str {
+pub fn id(message: &Value) -> &str {
     text(message.get("message_id").or(message.get("id")).unwrap_or(message))
+}
+
+pub fn sha256(text: &str) -> String {
+    Vec::from_iter(digest(&SHA256, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")))
+        .concat()
 }
 
 /// Receives exactly the expected messages.
@@ -85,7 +90,7 @@ fn receive<'a>(
     found
 }
 
-fn take(brokers: &Brokers, topic: &str, group: &str, count: usize, wait: &str) -> Vec<Value> {
+pub fn take(brokers: &Brokers, topic: &str, group: &str, count: usize, wait: &str) -> Vec<Value> {
     let words = format!("receive --topic {topic} --group {group} --count {count} --wait {wait} --json");
     let output = brokers.command(&words).output().expect("the command starts");
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
@@ -104,9 +109,7 @@ fn check_topic(brokers: &Brokers, topic: &str, sent: &[Value], is_far_due: bool)
     let position = |sent| found.iter().position(|found| id(found) == id(sent)).expect("no message is lost");
     for one in due {
         let message = &found[position(one)];
-        let hash = digest(&SHA256, text(&message["body"]).as_bytes());
-        let hash = Vec::from_iter(hash.as_ref().iter().map(|byte| format!("{byte:02x}"))).concat();
-        assert_eq!(hash, one["sha256"], "{} has lost its body", id(one));
+        assert_eq!(sha256(text(&message["body"])), one["sha256"], "{} has lost its body", id(one));
         if let Some(tag) = one.get("tag") {
             let then = json!({ "tag": tag, "keys": [one["key"]], "properties": { "number": one["number"] } });
             assert_kept(&then, message, topic);

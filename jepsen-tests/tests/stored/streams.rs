@@ -59,7 +59,7 @@ fn check_kafka(brokers: &Brokers, manifest: &Value) -> Result<()> {
 }
 
 /// The records that a consumer with `read_committed` gets.
-fn committed(client: &mut Client, topic: &str, partition: i32) -> Vec<Fetched> {
+pub fn committed(client: &mut Client, topic: &str, partition: i32) -> Vec<Fetched> {
     let (mut records, mut from, end) = (Vec::new(), 0, client.offset(topic, partition, -1).offset);
     while from < end {
         let request =

@@ -1,18 +1,13 @@
 //! SASL, and the permissions of Kafka clients.
 
-use std::num::NonZeroU32;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use ledgermq_broker::config::AccessMode;
 use ledgermq_kafka::*;
 use ledgermq_records::{BatchBuilder, Codec};
-use ring::{digest, hmac, pbkdf2};
 use serde_json::{Value, json};
 
-use super::client::{batch, fetch_request};
+use super::client::{batch, fetch_request, handshake, plain, scram, token};
 use super::{ADMINISTRATOR, Client, admin, metric, start, start_with};
-use crate::support::{Cluster, Node, eventually};
+use crate::support::{Cluster, eventually};
 
 pub(super) const SHOP: (&str, &str) = ("shop", "shop-secret");
 
@@ -32,59 +27,6 @@ pub(super) fn start_with_users(mode: AccessMode) -> Cluster {
     admin(&cluster.nodes[0], "PUT", "/v1/users/shop", &json!({ "password": SHOP.1 }));
     eventually("the user", || scram(&cluster.nodes[0], "SCRAM-SHA-256", SHOP).ok());
     cluster
-}
-
-fn handshake(client: &mut Client, version: i16, mechanism: &str) -> SaslHandshakeResponse {
-    client.call(version, &SaslHandshakeRequest { mechanism: mechanism.to_owned() })
-}
-
-/// A failure must also end the connection.
-fn token(client: &mut Client, token: String) -> Result<String, ErrorCode> {
-    let response = client.call(2, &SaslAuthenticateRequest { auth_bytes: token.into() });
-    if response.error_code == ErrorCode::NONE {
-        return Ok(String::from_utf8(response.auth_bytes.to_vec()).expect("text"));
-    }
-    assert_eq!(client.frame(), None);
-    Err(response.error_code)
-}
-
-pub(super) fn plain(node: &Node, (user, password): (&str, &str)) -> Result<Client, ErrorCode> {
-    let mut client = Client::of(node);
-    assert_eq!(handshake(&mut client, 1, "PLAIN").error_code, ErrorCode::NONE);
-    token(&mut client, format!("\0{user}\0{password}")).map(|_| client)
-}
-
-pub(super) fn scram(
-    node: &Node,
-    mechanism: &str,
-    (user, password): (&str, &str),
-) -> Result<Client, ErrorCode> {
-    let (derivation, algorithm) = match mechanism {
-        "SCRAM-SHA-256" => (pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256),
-        _ => (pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512),
-    };
-    let sign = |key: &[u8], text: &str| {
-        hmac::sign(&hmac::Key::new(algorithm, key), text.as_bytes()).as_ref().to_vec()
-    };
-    let mut client = Client::of(node);
-    assert_eq!(handshake(&mut client, 1, mechanism).error_code, ErrorCode::NONE);
-    let first = format!("n={user},r=nonce");
-    let challenge = token(&mut client, format!("n,,{first}"))?;
-    let [nonce, salt, iterations] = Vec::from_iter(challenge.split(',').map(|field| &field[2..]))[..] else {
-        panic!("{challenge}")
-    };
-    let (salt, iterations) =
-        (BASE64.decode(salt).expect("Base64"), iterations.parse::<NonZeroU32>().expect("a count"));
-    let mut salted = vec![0; algorithm.digest_algorithm().output_len()];
-    pbkdf2::derive(derivation, iterations, &salt, password.as_bytes(), &mut salted);
-    let transcript = format!("{first},{challenge},c=biws,r={nonce}");
-    let key = sign(&salted, "Client Key");
-    let signature = sign(digest::digest(algorithm.digest_algorithm(), &key).as_ref(), &transcript);
-    let proof =
-        BASE64.encode(Vec::from_iter(key.iter().zip(signature).map(|(key, signature)| key ^ signature)));
-    let last = token(&mut client, format!("c=biws,r={nonce},p={proof}"))?;
-    assert_eq!(last, format!("v={}", BASE64.encode(sign(&sign(&salted, "Server Key"), &transcript))));
-    Ok(client)
 }
 
 #[test]

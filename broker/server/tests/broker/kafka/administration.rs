@@ -5,8 +5,8 @@ use ledgermq_kafka::*;
 use ledgermq_records::Codec;
 use serde_json::{Value, json};
 
-use super::access::{SHOP, plain, start_with_users};
-use super::client::{batch, values};
+use super::access::{SHOP, start_with_users};
+use super::client::{batch, plain, values};
 use super::groups::Member;
 use super::{Client, admin, start};
 use crate::support::eventually;

@@ -8,8 +8,8 @@ use ledgermq_records::Codec;
 use ring::pbkdf2;
 use serde_json::{Value, json};
 
-use super::access::{SHOP, plain, scram, start_with_users};
-use super::client::{batch, fetch_request};
+use super::access::{SHOP, start_with_users};
+use super::client::{batch, fetch_request, plain, scram};
 use super::{ADMINISTRATOR, Client, admin, number};
 
 const OPERATIONS: [&str; 9] = ["", "Any", "All", "Read", "Write", "Create", "Delete", "Alter", "Describe"];
