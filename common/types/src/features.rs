@@ -2,11 +2,11 @@
 //!
 //! A rolling upgrade has old and new releases in one group, so the group has a *feature level*, a number
 //! in its log, and every new command, record, field with a meaning in apply, and frame between replicas
-//! hangs on one. **To put something new behind a level:** name it below with the level of the release that
-//! brings it, `pub const THING: FeatureLevel = FeatureLevel::new(4);` (once that level is released, raise
-//! [`FeatureLevel::NEWEST`] and add a row to the table). A command names its feature in the list in
-//! `broker/state/src/command/mod.rs`; `propose` and apply both reject it below that level. For anything else, check
-//! `level >= features::THING` wherever it
+//! hangs on one. **To put something new behind a level:** name it below with a level that is not released.
+//! Level 4 is released, so the next new feature opens level 5: it raises [`FeatureLevel::NEWEST`], adds a row to the
+//! table, and is named as `pub const THING: FeatureLevel = FeatureLevel::new(5);`. A command names its feature in the
+//! list in `broker/state/src/command/mod.rs`; `propose` and apply both reject it below that level. For anything
+//! else, check `level >= features::THING` wherever it
 //! would come into being: `state.feature_level()` before a leader proposes, `applied.feature_level()` in
 //! apply and in what apply writes, `machine.feature_level()` in `raft-store`. Below the level nothing may
 //! differ from before, byte for byte; *reading* the new thing hangs on nothing. Test both sides: in the
@@ -18,7 +18,7 @@
 //! | 1 | commit bee1e8e and later |
 //! | 2 | commit 73eac03 and later |
 //! | 3 | commit 13f8ec9 and later |
-//! | 4 | this release |
+//! | 4 | commit df06a8f and later |
 //!
 //! A level rises by a command of the log, never falls, and rises only to what every member said it knows.
 //! Who proposes that, and when: `broker/server/src/admin/upgrade.rs`.

@@ -47,6 +47,7 @@ mod sending;
 mod small_disk;
 mod snapshots;
 mod stored;
+mod stored_df06a8f;
 mod timers;
 mod topic_config;
 mod transaction_conflicts;

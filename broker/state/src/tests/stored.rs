@@ -15,18 +15,18 @@ const LATER_RECORDS: &str =
     concat!(include_str!("stored/records-levels-2-3.txt"), include_str!("stored/records-level-4.txt"));
 
 /// Commands of every kind, one a line: the bytes, and the decoded command. The bytes of a released line never change.
-const COMMANDS: &str = include_str!("stored/commands.txt");
+pub(super) const COMMANDS: &str = include_str!("stored/commands.txt");
 
-fn bytes(digits: &str) -> Bytes {
+pub(super) fn bytes(digits: &str) -> Bytes {
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).expect("digits"), 16);
     digits.as_bytes().chunks(2).map(|pair| byte(pair).expect("digits")).collect()
 }
 
-fn digits(bytes: &[u8]) -> String {
+pub(super) fn digits(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn records(applied: &Applied) -> String {
+pub(super) fn records(applied: &Applied) -> String {
     let record = |key: RecordKey| {
         let value = applied.record(key).expect("a key of what exists");
         format!("{} {}\n", digits(&key.encode()), digits(&value.encode()))
