@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{GroupName, QueueId, QueueLayout, QueueOffset};
+use ledgermq_common::{GroupName, PhysicalOffset, QueueId, QueueLayout, QueueOffset};
 
 use super::answer::StoredAt;
 use super::applied::Applied;
@@ -14,7 +14,7 @@ use super::applied::transactions::HALF_KEY_SEED;
 use super::applied::window::WindowKey;
 use super::command::{DrainGeneration, Fingerprint, HoldMessageGroups};
 use super::machine::BrokerState;
-use super::names::{ConsumerGroupId, Generation, TopicId};
+use super::names::{ConsumerGroupId, Decision, Generation, TopicId};
 
 /// By what sends to a topic with order are placed. A topic that never grew has none: it is generation
 /// 0 of all its queues.
@@ -131,6 +131,36 @@ impl BrokerState {
         let half = WindowKey::seeded(HALF_KEY_SEED, level, topic, id.as_bytes(), || fingerprint);
         let other = WindowKey::known_by(level, topic, id, fingerprint);
         applied.window.find(other).or_else(|| applied.window.find(half)).is_some()
+    }
+
+    /// How many messages with this id the window has, whatever their content; at most `max`.
+    pub fn count_with_id(&self, topic: TopicId, id: &str, is_half: bool, max: usize) -> usize {
+        let window = &self.applied_state().window;
+        match is_half {
+            true => window.with_seeded_id(HALF_KEY_SEED, topic, id.as_bytes()).take(max).count(),
+            false => window.with_id(topic, id.as_bytes()).take(max).count(),
+        }
+    }
+
+    /// Whether a purge or retention has deleted the message that was stored at this offset, or its lite topic.
+    pub fn is_deleted(&self, topic: TopicId, queue: QueueId, offset: QueueOffset) -> bool {
+        self.applied_state().range(topic, queue.get()).is_none_or(|range| offset.get() < range.min)
+    }
+
+    /// Whether a half message was committed and then [deleted](Self::is_deleted). `None` if the window does not have
+    /// it.
+    pub fn is_half_deleted(&self, topic: TopicId, id: &str, fingerprint: Fingerprint) -> Option<bool> {
+        let applied = self.applied_state();
+        let key =
+            WindowKey::seeded(HALF_KEY_SEED, applied.feature_level(), topic, id.as_bytes(), || fingerprint);
+        let half = PhysicalOffset(applied.window.find(key)?.offset);
+        let outcome = applied.transactions.outcomes.find(half).copied();
+        drop(applied);
+        Some(
+            outcome.is_some_and(|of| {
+                of.decision == Decision::Commit && self.is_deleted(topic, of.queue, of.offset)
+            }),
+        )
     }
 
     /// Whether the group, by its name, has consumed this broker group's share up to the end of the

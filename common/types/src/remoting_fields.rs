@@ -79,6 +79,8 @@ pub const PRODUCER_GROUP: &str = "PGROUP";
 pub const CHECK_IMMUNITY_S: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
 /// The number of the check that committed a transaction.
 pub const CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
+/// Makes a message with a used id and content a new one for the deduplication window. No consumer gets it.
+pub const NONCE: &str = "LEDGERMQ_NONCE";
 /// Not stored: the leader adds the physical offset of the original to a retried message or dead letter.
 pub const ORIGIN_OFFSET: &str = "LEDGERMQ_ORIGIN_OFFSET";
 

@@ -5,7 +5,7 @@
 //!
 //! | Promise | Check |
 //! |---|---|
-//! | a message is stored once, and two messages with one id are; queue offsets have no gap | see [`accounts`] |
+//! | a message is stored once until it expires, and two messages with one id are; queue offsets have no gap | see [`accounts`] |
 //! | batches, several consumer groups | the same |
 //! | leases, acknowledgements, dead letters | see [`leases`] |
 //! | committed offsets | see [`offsets`] |
@@ -26,9 +26,10 @@ pub mod transactions;
 use bytes::Bytes;
 use ledgermq_common::FeatureLevel;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::remoting_fields::{NONCE, system_property};
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_state::command::AppendedMessage;
-use ledgermq_state::{Answer, Command, Placed, Refusal};
+use ledgermq_state::{Answer, Command, Placed, Refusal, StoredMessage};
 
 use crate::names::Book;
 use crate::timers::{NowVisible, TimerModel};
@@ -205,6 +206,13 @@ impl Model {
         }
         Ok(())
     }
+}
+
+/// Which copy of its message the leader has made this; 0 for the original. Only an expired message gets another.
+pub(crate) fn copy_number(message: &AppendedMessage) -> usize {
+    let properties =
+        StoredMessage::decode(&message.record).map(|stored| stored.properties.user).unwrap_or_default();
+    system_property(&properties, NONCE).and_then(|nonce| nonce.strip_prefix('#')?.parse().ok()).unwrap_or(0)
 }
 
 fn name_of(message: &AppendedMessage) -> String {

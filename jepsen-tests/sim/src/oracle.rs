@@ -265,9 +265,10 @@ impl Oracle {
     /// A producer was told that a message of a message group is stored, and the queue where an answer has it.
     pub fn step_stored(&self, who: &str, step: Step, queue: Option<QueueId>, offset: QueueOffset) {
         let mut state = self.0.lock();
-        let place = state.model.order().place(step);
-        if place.is_none_or(|place| (queue.unwrap_or(place.0), offset) != place) {
-            state.violate(format!("{who} was told {step:?} is at {queue:?}, {offset}; it is at {place:?}"));
+        let places = state.model.order().places(step);
+        let place = places.iter().find(|place| (queue.unwrap_or(place.0), offset) == **place);
+        if place.is_none() {
+            state.violate(format!("{who} was told {step:?} is at {queue:?}, {offset}; it is at {places:?}"));
         }
         state.steps.insert(step);
         state.tallies.steps += 1;
@@ -355,7 +356,7 @@ impl Oracle {
     pub fn delayed_answered(&self, who: &str, id: &str, place: Option<Place>) {
         let mut state = self.0.lock();
         let stored = state.model.accounts().place(&reminder(id)).map(|stored| stored.place);
-        if place.is_some() && stored != place {
+        if place.is_some_and(|place| state.model.accounts().copy_at(&reminder(id), place).is_none()) {
             state.violate(format!("{who} was told {id} is at {place:?}, it is at {stored:?}"));
         }
         state.delayed.insert(id.to_owned());
@@ -480,7 +481,7 @@ impl Oracle {
             let of = (book, name.clone());
             let stored = state.model.accounts().place(&of);
             let is_other = state.sends.get(&of).is_some_and(|send| send.body_hash != *body_hash);
-            if is_other || stored.is_none_or(|stored| stored.place != *place) {
+            if is_other || state.model.accounts().copy_at(&of, *place).is_none() {
                 state.violate(format!("{who} was given {of:?} of {place:?}, the log says {stored:?}"));
             }
             if !state.model.accounts().is_granted(reader, book, *place, delivery.epoch()) {
@@ -625,7 +626,8 @@ impl State {
         self.tallies.sends += 1;
         self.tallies.repeats += u64::from(is_repeat);
         self.trace.event(who, format_args!("{} is stored at {place:?}, repeat: {is_repeat}", of.1));
-        let Some(stored) = self.model.accounts().place(&of) else {
+        let accounts = self.model.accounts();
+        let Some(stored) = accounts.copy_at(&of, place).or(accounts.place(&of)) else {
             self.violate(format!("{who} was told {of:?} is stored, and no replica applied it"));
             return;
         };

@@ -14,6 +14,8 @@ use ledgermq_common::limits::RECALL_REMEMBERED_MS;
 use ledgermq_common::{PhysicalOffset, QueueId};
 use ledgermq_state::{AppendDelayed, FireTimers, Placed, RecallOutcome, RecallTimer, Scheduled};
 
+use crate::model::copy_number;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     /// It was due when it was applied.
@@ -61,7 +63,12 @@ impl TimerModel {
         let mut visible = Vec::new();
         for ((deliver_at, message), at) in command.messages.iter().zip(answers) {
             let id = String::from_utf8_lossy(&message.id).into_owned();
-            if let Some(first) = self.by_id.get(&id) {
+            // A copy may become visible only if the one before it has expired, which the accounts check.
+            let name = match copy_number(message) {
+                0 => id.clone(),
+                number => format!("{id}#{number}"),
+            };
+            if let Some(first) = self.by_id.get(&name) {
                 if !at.repeated || first.placed != at.placed {
                     return Err(format!("delayed message {id} was {:?} and is now {at:?}", first.placed));
                 }
@@ -89,7 +96,7 @@ impl TimerModel {
                     Fate::Pending
                 }
             };
-            self.by_id.insert(id, Delayed { placed: at.placed, fate });
+            self.by_id.insert(name, Delayed { placed: at.placed, fate });
         }
         Ok(visible)
     }

@@ -225,7 +225,8 @@ impl Workload {
                 let recent = sent.len().saturating_sub(REMEMBERED_SENDS);
                 let (id, body, at) = &sent[client.random.random_range(recent..sent.len())];
                 let again = client.send(id, body).await;
-                if again.place != at.place || !again.is_repeat {
+                if (again.place != at.place || !again.is_repeat) && !self.oracle.has_expired(Book::Orders, id)
+                {
                     self.oracle.violate(format_args!("{who}: {id} was answered {at:?} and then {again:?}"));
                 }
             }

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use ledgermq_common::GroupName;
 use ledgermq_common::message::Message;
+pub use ledgermq_common::remoting_fields::NONCE;
 use ledgermq_common::remoting_fields::set_system_property;
 use ledgermq_edge::request::{CallContext, GroupRequest, GroupResponse, Stored, StoredAs};
 use ledgermq_proto::admin::group_operation::Operation;
@@ -35,8 +36,6 @@ use tokio::time::Instant;
 use crate::Front;
 use crate::connection::{ANSWER_TIME, Connection};
 
-/// The hidden property that makes a new send of a used id unique.
-pub const NONCE: &str = "LEDGERMQ_NONCE";
 /// A producer sets this property to `true` to have every send of equal id and content deduplicated.
 pub const IDEMPOTENT: &str = "LEDGERMQ_IDEMPOTENT";
 

@@ -18,6 +18,7 @@
 //! | a quota is exceeded | paced or TOO_MANY_REQUESTS ([`ledgermq_edge::policy::quotas`]); a repeat gets its first answer |
 //! | the client has stopped waiting | not proposed: it would cost an fsync for nobody |
 //! | the message id is in the window | OK with the first place; nothing is stored again |
+//! | the same, but that message was purged or has expired | stored as another [copy](resends) |
 //! | the same, but that message was recalled or rolled back | PRECONDITION_FAILED |
 //! | of a batch some ids are, others are not | PRECONDITION_FAILED; nothing is stored |
 //!
@@ -33,6 +34,7 @@
 
 mod handover;
 mod quota;
+mod resends;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,8 +65,9 @@ use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use super::record_batches::append::send_packed;
 #[cfg(doc)]
 use super::{append_room, disk_room};
-use super::{lite, timers, transaction};
+use super::{lite, offsets, timers, transaction};
 pub(super) use quota::latest_start;
+pub(super) use resends::reject_deleted_batches;
 
 /// A topic that messages go to.
 struct Target {
@@ -113,9 +116,13 @@ pub async fn send(
     }
     if send.messages.len() >= packing::MESSAGES_MIN
         && let Some(response) = Box::pin(send_packed(hosted, context, &topic, send)).await?
+        && !Box::pin(resends::repeats_deleted_batch(hosted, topic.id, &response)).await?
     {
         return Ok(response);
     }
+    let copies = resends::as_copies(hosted, &send.messages, |_| Some(topic.id))?;
+    let copies = copies.map(|messages| SendRequest { messages, ..send.clone() });
+    let send = copies.as_ref().unwrap_or(send);
     // A producer that chooses its queue knows nothing of generations.
     let served = topic
         .placement
@@ -129,7 +136,7 @@ pub async fn send(
     if is_batch_type(stored_type(&target.topic, &sent))
         && let Some(answer) = answered_before(hosted, &sent, false)?
     {
-        return Ok(answer);
+        return Box::pin(confirmed(hosted, &sent, answer)).await;
     }
     // Apply gives a delayed or half message that it remembers its first answer.
     if is_question(send.generation) && !sent.iter().all(|sent| sent.is_remembered(hosted)) {
@@ -216,8 +223,10 @@ pub async fn store_batch(
     }
     let is_compacted = |name: &TopicName| targets.get(name).is_some_and(|of| of.topic.config.is_compacted());
     let with_tombstones = tombstones_of(&batch.messages, is_compacted);
+    let messages = with_tombstones.as_ref().unwrap_or(&batch.messages);
+    let copies = resends::as_copies(hosted, messages, |name| targets.get(name).map(|of| of.topic.id))?;
     let mut sent = Vec::with_capacity(batch.messages.len());
-    for message in with_tombstones.as_ref().unwrap_or(&batch.messages).iter() {
+    for message in copies.as_ref().unwrap_or(messages).iter() {
         let target = targets.get(&message.topic).ok_or_else(|| topic_not_found(message.topic.as_str()))?;
         check_batch_type(&message.topic, &target.topic)?;
         sent.push(Sent { message, target });
@@ -227,7 +236,7 @@ pub async fn store_batch(
         handover::before_batch(hosted, asked.generation, &sent).await?;
     }
     if let Some(answer) = answered_before(hosted, &sent, true)? {
-        return Ok(answer);
+        return confirmed(hosted, &sent, answer).await;
     }
     let now = hosted.now();
     let records =
@@ -254,19 +263,22 @@ impl Target {
     }
 }
 
+fn record_of(message: &Message, queue: QueueId, now: UnixMillis) -> Record<'_> {
+    Record {
+        queue,
+        id: &message.id,
+        message_type: message.message_type,
+        body_encoding: message.body_encoding,
+        born_at: message.born_at.unwrap_or(now),
+        deliver_at_ms: None,
+        properties: &message.properties,
+        body: &message.body,
+    }
+}
+
 impl<'a> Sent<'a> {
     fn record(&self, queue: QueueId, now: UnixMillis) -> Record<'a> {
-        let message = self.message;
-        Record {
-            queue,
-            id: &message.id,
-            message_type: message.message_type,
-            body_encoding: message.body_encoding,
-            born_at: message.born_at.unwrap_or(now),
-            deliver_at_ms: None,
-            properties: &message.properties,
-            body: &message.body,
-        }
+        record_of(self.message, queue, now)
     }
 
     /// Whether the edge has to place it again. In another queue than its key's, compaction would never remove it.
@@ -482,6 +494,21 @@ fn answered_before(
         Err(partly) if is_batch && partly.stored > 0 => Err(partly_stored(sent, partly)),
         Err(_) => full.map_or(Ok(Some(GroupResponse::Moved)), Err),
     }
+}
+
+/// Returns an answer that needed no entry. A deposed leader must not acknowledge what its successor has purged; a
+/// question has had its barrier.
+async fn confirmed(
+    hosted: &HostedGroup,
+    sent: &[Sent<'_>],
+    answer: GroupResponse,
+) -> Result<GroupResponse, Ended> {
+    if matches!(answer, GroupResponse::Stored(_))
+        && !sent.iter().all(|sent| is_question(sent.target.generation.get()))
+    {
+        offsets::barrier(hosted).await?;
+    }
+    Ok(answer)
 }
 
 /// Where the messages were stored before, if all were.

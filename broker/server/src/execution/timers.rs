@@ -5,6 +5,7 @@
 //! | the delivery time is further away than `topics.delay_max_s` | ILLEGAL_DELIVERY_TIME |
 //! | it is past | OK; delivered at once |
 //! | the message id is in the window | OK with the first place and the first recall handle |
+//! | the same, and that message has fired and was purged or has expired | stored again |
 //! | the same, and that message was recalled | PRECONDITION_FAILED: storing it would let a late retry undo the recall |
 //!
 //! | Condition of a recall | Answer |

@@ -14,7 +14,7 @@ use ledgermq_state::Isolation;
 
 use crate::order::{self, number_of, step, take};
 use crate::support::client::{Pull, Receive, code, handle, id, system, tagged};
-use crate::support::{Client, Cluster, Node, admin, eventually, stop};
+use crate::support::{Client, Cluster, Node, admin, eventually, purge, stop};
 
 fn order(number: u32) -> Message {
     let tag = if number.is_multiple_of(2) { "even" } else { "odd" };
@@ -160,5 +160,34 @@ async fn the_messages_of_a_fifo_batch_are_delivered_in_order() {
         }
     }
     assert_eq!(numbers, Vec::from_iter(0..16));
+    stop(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purged_send_is_stored_again_once_through_any_node_and_after_a_failover() {
+    let mut cluster = start(3).await;
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let at_leader = Client::connect(&cluster.nodes[leader].client_addr()).await;
+    let at_follower = Client::connect(&cluster.nodes[follower].client_addr()).await;
+    assert_eq!(send(&at_leader, (0..16).map(order)).await, offsets(0..16));
+    assert_eq!(send(&at_follower, (16..32).map(order)).await, offsets(16..32));
+    purge(&cluster, follower, "orders").await;
+    for client in [&at_follower, &at_leader] {
+        assert_eq!(send(client, (0..16).map(order)).await, offsets(32..48));
+    }
+    for client in [&at_leader, &at_follower] {
+        assert_eq!(send(client, (16..32).map(order)).await, offsets(48..64));
+    }
+    purge(&cluster, follower, "orders").await;
+    assert_eq!(send(&at_leader, (0..16).map(order)).await, offsets(64..80));
+    tokio::task::block_in_place(|| {
+        cluster.nodes[leader].kill();
+        cluster.leader();
+    });
+    assert_eq!(send(&at_follower, (0..16).map(order)).await, offsets(64..80));
+    assert_eq!(send(&at_follower, (16..32).map(order)).await, offsets(80..96));
+    let (_, pulled, next) = at_follower.pull("orders", "audit", Pull { offset: 64, ..Pull::default() }).await;
+    assert_eq!((pulled.len(), next), (32, Some(96)));
+    assert_eq!((id(&pulled[0]), &pulled[0].user_properties), ("id-0", &order(0).user_properties));
     stop(cluster).await;
 }

@@ -13,7 +13,7 @@ use crate::remoting::{Wire, start};
 use crate::remoting_messages::{
     Short, bodies, connect, from_queue, properties, pulled, stored, to_queue, zlib,
 };
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, eventually, purge};
 
 fn send(wire: &mut Wire, header: &SendRequest, body: impl Into<Bytes>) -> SendAnswer {
     stored(&wire.call_with(request::SEND_MESSAGE, header, body.into()))
@@ -218,4 +218,18 @@ fn topics_of_every_type_take_plain_and_delayed_messages_with_the_configured_leve
         assert_eq!(bodies(&records), ["now", "soon"], "{of:?}");
         assert_eq!(records[1].properties.get("DELAY"), Some("2"), "a level above the last is the last");
     }
+}
+
+#[test]
+fn an_idempotent_send_is_stored_again_once_after_a_purge() {
+    let (cluster, _) = start(3, |_| {});
+    let mut wire = connect(&cluster);
+    let header = to_queue(0, &[("UNIQ_KEY", "payment"), ("LEDGERMQ_IDEMPOTENT", "true")]);
+    assert_eq!(send(&mut wire, &header, "paid").queue_offset, 0);
+    let original = read(&mut wire, "orders", 0, 0);
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(purge(&cluster, 0, "orders"));
+    assert_eq!([(); 2].map(|()| send(&mut wire, &header, "paid").queue_offset), [1, 1]);
+    let copies = read(&mut wire, "orders", 0, 1);
+    assert_eq!(bodies(&copies), ["paid"]);
+    assert_eq!(copies[0].properties, original[0].properties);
 }

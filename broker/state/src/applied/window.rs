@@ -204,7 +204,17 @@ impl MessageIdWindow {
 
     /// All ordinary messages with an id, whatever their content.
     pub(crate) fn with_id(&self, topic: TopicId, id: &[u8]) -> impl Iterator<Item = WindowEntry> {
-        let low_half = id_hash(KEY_SEED, topic, id) as u64;
+        self.with_seeded_id(KEY_SEED, topic, id)
+    }
+
+    /// The same for the keys of [`WindowKey::seeded`].
+    pub(crate) fn with_seeded_id(
+        &self,
+        seed: u64,
+        topic: TopicId,
+        id: &[u8],
+    ) -> impl Iterator<Item = WindowEntry> {
+        let low_half = id_hash(seed, topic, id) as u64;
         let in_set = self.same_id.range((low_half, 0, 0)..=(low_half, u64::MAX, u64::MAX));
         self.in_table(low_half).chain(in_set.map(|entry| *self.at(entry.2)))
     }

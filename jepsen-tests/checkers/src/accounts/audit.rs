@@ -185,9 +185,21 @@ impl Accounts {
                 && !tails.any(|tail| tail.overlaps(pair[0].at, pair[1].at))
                 && !has_ended(Reason::LostTail, pair[1].at)
                 && !has_ended(Reason::TopicDeleted, pair[1].at)
+                && !self.was_deleted(message, pair[1].at)
         });
         (is_duplicated && message.is_idempotent && !self.is_copied(message, name))
             .then_some(Fault::Duplicated)
+    }
+
+    /// Whether a purge or retention may have deleted the message by the time `at`. Its retry is then stored again,
+    /// for every subscriber.
+    fn was_deleted(&self, message: &Message, at: Duration) -> bool {
+        self.changes.iter().any(|change| {
+            change.effect == Effect::Ends(Reason::Expired)
+                && change.topic.is_none_or(|topic| topic == message.topic)
+                && change.began <= at
+                && change.period.contains(&message.sent_at)
+        })
     }
 
     /// Every queue that has a key gets a copy of its tombstone.

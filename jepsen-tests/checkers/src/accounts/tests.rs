@@ -115,6 +115,8 @@ fn changes_matter_only_between_the_events_that_they_explain() {
     assert_eq!(of(Effect::Ends(Reason::LostTail), 44, 45, "a@0 b@1 b@2"), []);
     assert_eq!(of(Effect::Ends(Reason::LostTail), 34, 35, "a@0 b@1 b@2"), [Fault::Duplicated]);
     assert_eq!(of(Effect::Ends(Reason::LostTail), 19, 25, "a@0 b@1 b@2"), []);
+    assert_eq!(of(Effect::Ends(Reason::Expired), 0, 25, "a@0 b@1 b@2"), []);
+    assert_eq!(of(Effect::Ends(Reason::Expired), 0, 15, "a@0 b@1 b@2"), [Fault::Duplicated]);
     assert_eq!(of(Effect::ForbidsReading, 15, 35, "a@0 b@1"), []);
     assert_eq!(of(Effect::ForbidsReading, 15, 45, "a@0 b@1"), [Fault::Unauthorized]);
     assert_eq!(of(Effect::ForbidsWriting, 15, 25, "a@0 b@1"), [Fault::Unauthorized]);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | S4 a batch is stored whole or not at all | its ids are all new and get the next offsets of their queues, or are all known; one of which some are known is refused, with how many and the first, and stores nothing |
 //! | it is stored once | the answer to a repeat has the first places, whichever entries stored them |
+//! | only what has expired is stored again | a new copy has the next number, and the copy before it is below its queue's minimum |
 //! | queue offsets have no gap | a new place is the next offset of its queue, also within a batch |
 //! | each consumer group gets everything | [`Deliveries`] of its own for each; in the end none was never given a message |
 //! | P4 a message that is not acknowledged goes to the dead letters | [`Deliveries`]: when its attempts are used up, by the entry that ends its delivery, once |
@@ -20,7 +21,7 @@ use ledgermq_state::{
 
 use super::moved_letters::MovedLetters;
 use super::offsets::Offsets;
-use super::{Deliveries, Place, Stored, name_of};
+use super::{Deliveries, Place, Stored, copy_number, name_of};
 use crate::names::{Book, Reader};
 
 /// A message of a topic, by the name that the judge has for it.
@@ -30,7 +31,8 @@ pub type MessageOf = (Book, String);
 pub struct Accounts {
     books: BTreeMap<TopicId, Book>,
     readers: BTreeMap<ConsumerGroupId, Reader>,
-    stored: BTreeMap<MessageOf, Stored>,
+    /// The copies of each message, by number.
+    stored: BTreeMap<MessageOf, Vec<Stored>>,
     queues: BTreeMap<(Book, QueueId), Vec<Kept>>,
     mins: BTreeMap<(Book, QueueId), QueueOffset>,
     deliveries: BTreeMap<(Reader, Book), Deliveries>,
@@ -73,8 +75,28 @@ pub struct ResetOf {
 }
 
 impl Accounts {
+    /// Of the latest copy.
     pub fn place(&self, of: &MessageOf) -> Option<Stored> {
-        self.stored.get(of).copied()
+        self.copies(of).last().copied()
+    }
+
+    /// The copy that is at this place.
+    pub fn copy_at(&self, of: &MessageOf, place: Place) -> Option<Stored> {
+        self.copies(of).iter().find(|copy| copy.place == place).copied()
+    }
+
+    /// Whether the original has expired.
+    pub fn has_expired(&self, of: &MessageOf) -> bool {
+        self.copies(of).first().is_some_and(|first| first.place.1 < self.min(of.0, first.place.0))
+    }
+
+    fn copies(&self, of: &MessageOf) -> &[Stored] {
+        self.stored.get(of).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether the message is new, or its latest copy has expired.
+    fn may_be_stored(&self, of: &MessageOf) -> bool {
+        self.place(of).is_none_or(|last| last.place.1 < self.min(of.0, last.place.0))
     }
 
     pub fn queue(&self, book: Book, queue: QueueId) -> &[Kept] {
@@ -172,7 +194,8 @@ impl Accounts {
             }
             (Command::AppendMessages(append), Answer::Stored(places)) => {
                 let book = *self.books.get(&append.topic)?;
-                let ids = append.messages.iter().map(|message| (book, name_of(message)));
+                let ids =
+                    append.messages.iter().map(|message| ((book, name_of(message)), copy_number(message)));
                 Some(named(index, self.append(index, ids.collect(), places)))
             }
             (Command::StoreBatch(batch), answer) => {
@@ -309,12 +332,12 @@ impl Accounts {
         for (topic, message) in &batch.messages {
             let book =
                 self.books.get(topic).ok_or_else(|| format!("a batch to {topic}, which is no book"))?;
-            ids.push((*book, name_of(message)));
+            ids.push(((*book, name_of(message)), copy_number(message)));
         }
         let known: Vec<usize> = ids
             .iter()
             .enumerate()
-            .filter(|(_, id)| self.stored.contains_key(*id))
+            .filter(|(_, (of, number))| *number < self.copies(of).len())
             .map(|(at, _)| at)
             .collect();
         match answer {
@@ -338,16 +361,26 @@ impl Accounts {
         }
     }
 
-    fn append(&mut self, index: u64, ids: Vec<MessageOf>, places: &[StoredAt]) -> Result<(), String> {
+    fn append(
+        &mut self,
+        index: u64,
+        ids: Vec<(MessageOf, usize)>,
+        places: &[StoredAt],
+    ) -> Result<(), String> {
         if ids.len() != places.len() {
             return Err(format!("{} messages, {} answers", ids.len(), places.len()));
         }
-        for (of, at) in ids.into_iter().zip(places) {
+        for ((of, number), at) in ids.into_iter().zip(places) {
             let place = (at.queue, at.offset);
-            let first = self.stored.get(&of);
+            let first = self.copies(&of).get(number).copied();
             let is_right = match first {
                 Some(first) => at.repeated && first.place == place,
-                None => !at.repeated && at.offset == end_of(&self.queues, of.0, at.queue),
+                None => {
+                    number == self.copies(&of).len()
+                        && self.may_be_stored(&of)
+                        && !at.repeated
+                        && at.offset == end_of(&self.queues, of.0, at.queue)
+                }
             };
             if !is_right {
                 return Err(format!(
@@ -358,7 +391,7 @@ impl Accounts {
             if first.is_none() {
                 let kept = Kept { id: of.1.clone(), stored_at: at.stored_at, index };
                 self.queues.entry((of.0, at.queue)).or_default().push(kept);
-                self.stored.insert(of, Stored { place, index });
+                self.stored.entry(of).or_default().push(Stored { place, index });
             }
         }
         Ok(())
@@ -374,12 +407,12 @@ impl Accounts {
         at: Option<Place>,
     ) -> Result<(), String> {
         let place = (queue, end_of(&self.queues, of.0, queue));
-        if at.is_some_and(|at| at != place) || self.stored.contains_key(&of) {
+        if at.is_some_and(|at| at != place) || !self.may_be_stored(&of) {
             return Err(format!("entry {index}: {of:?} appears at {at:?}, the queue continues at {place:?}"));
         }
         let kept = Kept { id: of.1.clone(), stored_at: now, index };
         self.queues.entry((of.0, queue)).or_default().push(kept);
-        self.stored.insert(of, Stored { place, index });
+        self.stored.entry(of).or_default().push(Stored { place, index });
         Ok(())
     }
 

@@ -25,8 +25,8 @@ use ledgermq_state::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Place;
 use super::moved_letters::MovedLetters;
+use super::{Place, copy_number};
 use crate::names::{FIRST_QUEUES, ORDERED_GROUP, ORDERED_TOPIC, key_name, layout};
 
 /// A message group and the number of a send in it.
@@ -59,6 +59,9 @@ pub struct Order {
     drained: usize,
     next_offset: BTreeMap<QueueId, u64>,
     stored: BTreeMap<Step, Place>,
+    /// Of steps that were sent again after they had expired, by number.
+    copies: BTreeMap<(Step, usize), Place>,
+    expired: BTreeSet<Place>,
     steps: BTreeMap<Place, Step>,
     deliveries: BTreeMap<Place, Delivery>,
     /// Per message group: the numbers below this one are consumed.
@@ -108,6 +111,8 @@ impl Default for Order {
             drained: 0,
             next_offset: BTreeMap::new(),
             stored: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            expired: BTreeSet::new(),
             steps: BTreeMap::new(),
             deliveries: BTreeMap::new(),
             consumed_below: BTreeMap::new(),
@@ -125,13 +130,22 @@ impl Order {
         self.stored.get(&step).copied()
     }
 
+    fn place_of_copy(&self, step: Step, number: usize) -> Option<Place> {
+        if number == 0 { self.place(step) } else { self.copies.get(&(step, number)).copied() }
+    }
+
+    /// Of the original and of each copy.
+    pub fn places(&self, step: Step) -> Vec<Place> {
+        (0..usize::MAX).map_while(|number| self.place_of_copy(step, number)).collect()
+    }
+
     pub fn is_consumed(&self, step: Step) -> bool {
         self.place(step).is_some_and(|place| self.deliveries.get(&place).is_some_and(|of| of.is_consumed))
     }
 
     /// Whether the message of this id lies there.
     pub fn is_at(&self, id: &str, place: Place) -> bool {
-        step_of(id.as_bytes()).is_some_and(|step| self.place(step) == Some(place))
+        step_of(id.as_bytes()).is_some_and(|step| self.places(step).contains(&place))
     }
 
     pub fn is_granted(&self, place: Place, epoch: DeliveryEpoch) -> bool {
@@ -217,7 +231,10 @@ impl Order {
             (Command::ExpireMessages(expire), Answer::Expired { .. }) if Some(expire.topic) == self.topic => {
                 for (queue, min) in &expire.queues {
                     let end = self.next_offset.get(queue).copied().unwrap_or(0);
-                    (0..(*min).min(end)).for_each(|offset| self.consume((*queue, QueueOffset(offset))));
+                    for place in (0..(*min).min(end)).map(|offset| (*queue, QueueOffset(offset))) {
+                        self.consume(place);
+                        self.expired.insert(place);
+                    }
                 }
                 Ok(())
             }
@@ -291,11 +308,17 @@ impl Order {
         for (message, at) in messages.iter().zip(stored) {
             let step = step_of(&message.id).ok_or_else(|| format!("{:?} is no id of ours", message.id))?;
             let place = (at.queue, at.offset);
-            if let Some(first) = self.stored.get(&step) {
-                if *first != place || !at.repeated {
+            let number = copy_number(message);
+            if let Some(first) = self.place_of_copy(step, number) {
+                if first != place || !at.repeated {
                     return Err(format!("{step:?} is at {first:?} and was stored again at {place:?}"));
                 }
                 continue;
+            }
+            if number > 0
+                && !self.place_of_copy(step, number - 1).is_some_and(|at| self.expired.contains(&at))
+            {
+                return Err(format!("{step:?} has not expired, and was stored again at {place:?}"));
             }
             let generation = generation.get();
             let is_open = self.next.is_none_or(|next| !next.is_closed) && generation == self.generation;
@@ -317,7 +340,10 @@ impl Order {
                 return Err(format!("queue {} continues at {}, not {next}", at.queue, at.offset));
             }
             *next += 1;
-            self.stored.insert(step, place);
+            match number {
+                0 => self.stored.insert(step, place),
+                _ => self.copies.insert((step, number), place),
+            };
             self.steps.insert(place, step);
         }
         Ok(())
@@ -328,9 +354,10 @@ impl Order {
         if is_open && generation.get() == self.generation {
             return Err(format!("a send by generation {generation}, which is served, was refused"));
         }
-        let mut steps = messages.iter().filter_map(|message| step_of(&message.id));
-        match steps.find(|step| self.stored.contains_key(step)) {
-            Some(step) => Err(format!("a repeat of {step:?} was refused")),
+        let mut steps =
+            messages.iter().filter_map(|message| Some((step_of(&message.id)?, copy_number(message))));
+        match steps.find(|(step, number)| self.place_of_copy(*step, *number).is_some()) {
+            Some((step, _)) => Err(format!("a repeat of {step:?} was refused")),
             None => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use ledgermq_common::PhysicalOffset;
 use ledgermq_state::command::{AppendHalves, EndTransaction, TransactionCheck};
 use ledgermq_state::{Decision, HalfAt, MessageIdHash, TransactionEnd};
 
-use super::{Model, Place};
+use super::{Model, Place, copy_number};
 use crate::names::Book;
 
 #[derive(Default)]
@@ -67,7 +67,14 @@ impl Model {
         }
         for (half, at) in append.halves.iter().zip(at) {
             let id = String::from_utf8_lossy(&half.message.id).into_owned();
-            let first = self.transactions.by_id.get(&id).copied();
+            let name = match copy_number(&half.message) {
+                0 => id.clone(),
+                number if self.accounts.has_expired(&(Book::Payments, id.clone())) => {
+                    format!("{id}#{number}")
+                }
+                _ => return Err(format!("entry {index} copies half {id}, which has not expired")),
+            };
+            let first = self.transactions.by_id.get(&name).copied();
             match first {
                 Some(first) if first != at.transaction || !at.repeated => {
                     return Err(format!("entry {index}: half {id} is {first} and now {at:?}"));
@@ -81,8 +88,8 @@ impl Model {
                     if before.is_some() {
                         return Err(format!("entry {index}: {} is two transactions", at.transaction));
                     }
-                    self.transactions.ids.insert(at.transaction, id.clone());
-                    self.transactions.by_id.insert(id, at.transaction);
+                    self.transactions.ids.insert(at.transaction, id);
+                    self.transactions.by_id.insert(name, at.transaction);
                 }
             }
         }

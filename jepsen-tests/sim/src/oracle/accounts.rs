@@ -28,7 +28,7 @@ impl Oracle {
         for (item, at) in items.iter().zip(places) {
             let (of, place) = ((item.book, item.id.clone()), at.place);
             let stored = state.model.accounts().place(&of);
-            let Some(stored) = stored.filter(|stored| stored.place == place) else {
+            let Some(stored) = state.model.accounts().copy_at(&of, place) else {
                 state.violate(format!("{who} was told {of:?} is at {place:?}, the log says {stored:?}"));
                 return;
             };
@@ -41,8 +41,18 @@ impl Oracle {
         state.trace.event(who, format_args!("{ids:?} are stored, repeat: {is_repeat}"));
     }
 
+    /// Whether the message has expired, so that its repeat is no longer a duplicate.
+    pub fn has_expired(&self, book: Book, name: &str) -> bool {
+        self.0.lock().model.accounts().has_expired(&(book, name.to_owned()))
+    }
+
+    pub fn any_has_expired(&self, items: &[Item]) -> bool {
+        items.iter().any(|item| self.has_expired(item.book, &item.id))
+    }
+
     /// A producer was told that a part of its batch was stored before.
     pub fn batch_refused(&self, who: &str, items: &[Item], partly: BatchPartlyStored) {
+        let has_expired = self.any_has_expired(items);
         let mut state = self.0.lock();
         let is_known = |item: &&Item| {
             let of = (item.book, item.id.clone());
@@ -50,7 +60,9 @@ impl Oracle {
         };
         let known = items.iter().filter(is_known).count();
         let first = items.get(partly.first as usize).filter(is_known);
-        let is_right = first.is_some() && (known == partly.stored as usize) && known < items.len();
+        let stored = partly.stored as usize;
+        let is_right =
+            first.is_some() && stored < items.len() && (stored == known || (has_expired && stored < known));
         if !is_right {
             let ids: Vec<&str> = items.iter().map(|item| item.id.as_str()).collect();
             state.violate(format!("{who} was told {partly:?} of {ids:?}, {known} are stored"));

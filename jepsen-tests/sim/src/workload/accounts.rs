@@ -151,7 +151,7 @@ impl Workload {
                 && let Some(first) = sent.choose(&mut client.random)
             {
                 let again = client.send_batch(&first.items, false).await;
-                if again.as_ref() != Some(&first.places) {
+                if again.as_ref() != Some(&first.places) && !self.oracle.any_has_expired(&first.items) {
                     let (places, ids) = (&first.places, ids_of(&first.items));
                     self.oracle
                         .violate(format_args!("batch {ids:?} was stored at {places:?}, then {again:?}"));
@@ -220,7 +220,8 @@ impl Client {
                 return Some(places.iter().map(|at| at.place).collect());
             }
             if let GroupResponse::Refused(refused) = &answer
-                && let Some(partly) = read_partly(refused).filter(|_| may_be_partly_known)
+                && let Some(partly) =
+                    read_partly(refused).filter(|_| may_be_partly_known || self.oracle.any_has_expired(items))
             {
                 self.oracle.batch_refused(&self.who, items, partly);
                 return None;

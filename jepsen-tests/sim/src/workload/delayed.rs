@@ -31,7 +31,8 @@ impl Client {
             // By now it may have fired, and another may lead.
             self.pause(delay_ms).await;
             let Some(again) = self.schedule(&message).await else { return };
-            if again.place != at.place || !again.is_repeat {
+            if (again.place != at.place || !again.is_repeat) && !self.oracle.has_expired(Book::Reminders, id)
+            {
                 self.oracle
                     .violate(format_args!("{}: {id} was answered {at:?} and then {again:?}", self.who));
             }

@@ -7,7 +7,7 @@ use ledgermq_edge::produce::record_batches::packing;
 use ledgermq_edge::request::SendRequest;
 use ledgermq_state::{Answer, Command, Generation, HandOverSends, TopicView};
 
-use super::{Ended, HostedGroup, Sent, Target, unexpected};
+use super::{Ended, HostedGroup, Sent, Target, resends, unexpected};
 use crate::execution::offsets::barrier;
 
 pub(super) async fn before_send(
@@ -15,6 +15,7 @@ pub(super) async fn before_send(
     topic: &TopicView,
     send: &SendRequest,
 ) -> Result<(), Ended> {
+    let copies = resends::as_copies(hosted, &send.messages, |_| Some(topic.id))?;
     let keys = || {
         let target =
             Target { topic: topic.clone(), generation: Generation(send.generation), queue: QueueId(0) };
@@ -22,7 +23,9 @@ pub(super) async fn before_send(
             .then(|| HandOverSends::key_of_batch(topic.id, packing::identity(&send.messages)));
         // One message is enough to reject a send that is retried as a whole.
         let count = if batch.is_some() && send.generation != TAKE_BACK { 1 } else { usize::MAX };
-        send.messages
+        copies
+            .as_ref()
+            .unwrap_or(&send.messages)
             .iter()
             .take(count)
             .map(|message| key_of(&Sent { message, target: &target }))

@@ -23,6 +23,7 @@ use ledgermq_edge::request::{CallContext, Code, GroupRequest, GroupResponse, Not
 use ledgermq_state::{QueueBounds, TopicView};
 
 use super::hosted_group::{Ended, HostedGroup};
+use super::produce::reject_deleted_batches;
 
 pub(super) async fn execute(
     hosted: &HostedGroup,
@@ -30,7 +31,11 @@ pub(super) async fn execute(
     request: &RecordRequest,
 ) -> Result<GroupResponse, Ended> {
     Ok(GroupResponse::Records(match request {
-        RecordRequest::Append(batches) => return append::append(hosted, context, batches).await,
+        RecordRequest::Append(batches) => {
+            let mut response = append::append(hosted, context, batches).await?;
+            reject_deleted_batches(hosted, batches, &mut response).await?;
+            return Ok(response);
+        }
         RecordRequest::Fetch(fetch) => RecordResponse::Fetched(fetch::fetch(hosted, context, fetch).await?),
         RecordRequest::Seek { seeks, read_committed } => {
             RecordResponse::Positions(seek::seek(hosted, seeks, *read_committed).await)

@@ -9,6 +9,7 @@ mod keys;
 mod manual;
 mod messages;
 mod removal;
+mod resends;
 mod retries;
 mod spread;
 mod streams;

@@ -17,6 +17,9 @@ use ledgermq_broker::execution::HostedGroup;
 use ledgermq_broker::{Broker, BrokerConfig};
 use ledgermq_edge::Edge;
 use ledgermq_proto::admin::admin_client::AdminClient;
+use ledgermq_proto::admin::{
+    PreviewPurgeRequest, PurgePreview, PurgeTopicRequest, TransferLeadershipRequest,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
@@ -161,6 +164,10 @@ impl Node {
     pub fn hosted(&self) -> Arc<HostedGroup> {
         let (broker, _) = self.running.as_ref().expect("it runs");
         eventually("an open group", || broker.node().hosted_groups().next())
+    }
+
+    pub fn all_hosted(&self) -> Vec<Arc<HostedGroup>> {
+        self.running.as_ref().expect("it runs").0.node().hosted_groups().collect()
     }
 
     /// Calls its edge as a front would, on its runtime.
@@ -312,4 +319,20 @@ pub async fn admin(cluster: &Cluster, node: usize) -> AdminClient<Channel> {
 /// Drops the cluster on another thread, because a runtime must not be dropped inside another one.
 pub async fn stop(cluster: Cluster) {
     tokio::task::spawn_blocking(move || drop(cluster)).await.expect("the end of the cluster");
+}
+
+/// Deletes all messages of a topic.
+pub async fn purge(cluster: &Cluster, node: usize, topic: &str) {
+    let (mut admin, topic) = (admin(cluster, node).await, topic.to_owned());
+    let preview = PreviewPurgeRequest { topic: topic.clone(), ..PreviewPurgeRequest::default() };
+    let PurgePreview { ends, created_ms, .. } =
+        admin.preview_purge(preview).await.expect("a preview").into_inner();
+    admin.purge_topic(PurgeTopicRequest { topic, ends, created_ms }).await.expect("a purge");
+}
+
+/// Transfers the leadership of `g` to the node at this position.
+pub async fn transfer(cluster: &Cluster, heir: usize) {
+    let node = cluster.nodes[heir].config.node.id;
+    let request = TransferLeadershipRequest { group: "g".to_owned(), node, ..Default::default() };
+    admin(cluster, heir).await.transfer_leadership(request).await.expect("a transfer");
 }

@@ -1,0 +1,174 @@
+//! Sends of a message that a purge or retention has deleted while the deduplication window still has it (ADR 0006).
+//!
+//! Apply would answer such a send as a duplicate, and nobody would get it. So the leader stores it as another *copy*:
+//! a hidden property has the number of the copy, which makes it another message for the window. The number follows
+//! from the replicated state, so a retry finds the same copy at every leader.
+//!
+//! | The window has | The send is |
+//! |---|---|
+//! | a copy that is retained, pending, recalled or rolled back | a duplicate of that copy |
+//! | only deleted copies | stored with the lowest number that the window does not have |
+//! | [`COPIES_MAX`] deleted copies | rejected |
+//! | the deleted batch record of the send | stored as single records, which the window does not have |
+//!
+//! The state does not record whether a deleted message had been consumed, so that makes no difference. A message that is
+//! deleted after this check was retained while its send was in flight, and the send is a duplicate.
+
+use std::sync::Arc;
+
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::limits::MESSAGE_ID_WINDOW_MS;
+use ledgermq_common::message::{Message, MessageType};
+use ledgermq_common::names::excerpt;
+use ledgermq_common::remoting_fields::{NONCE, set_system_property, system_property};
+use ledgermq_common::{PhysicalOffset, QueueId, TopicName};
+use ledgermq_edge::request::records::{NewBatch, RecordResponse};
+use ledgermq_edge::request::{Code, GroupResponse, Refused, Stored, StoredAs};
+use ledgermq_state::{StoredMessage, TimerState, TopicId};
+
+use super::{Ended, HostedGroup, record_of};
+use crate::execution::offsets::barrier;
+use crate::execution::records::record_at;
+
+/// Of one message in the window. Looking for a copy costs a hash of the message.
+const COPIES_MAX: usize = 32;
+
+/// The messages as the copies that they are to be. Returns `None` if all are originals.
+pub(super) fn as_copies(
+    hosted: &HostedGroup,
+    messages: &[Message],
+    id_of: impl Fn(&TopicName) -> Option<TopicId>,
+) -> Result<Option<Arc<Vec<Message>>>, Refused> {
+    let mut copies = None;
+    for (index, message) in messages.iter().enumerate() {
+        let Some(topic) = id_of(&message.topic) else { continue };
+        let number = number_of_copy(hosted, topic, message)?;
+        if number > 0 {
+            copies.get_or_insert_with(|| messages.to_vec())[index] = copy(message, number);
+        }
+    }
+    Ok(copies.map(Arc::new))
+}
+
+fn number_of_copy(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result<usize, Refused> {
+    let is_half = message.message_type == MessageType::Transaction;
+    let mut unexamined = hosted.state.count_with_id(topic, &message.id, is_half, COPIES_MAX);
+    if unexamined == 0 {
+        return Ok(0);
+    }
+    // Such a message has a reused id, and its retries end long before its original leaves the window.
+    let has_nonce = system_property(&message.properties.user, NONCE).is_some();
+    let mut free = None;
+    for number in 0..COPIES_MAX {
+        match is_deleted(hosted, topic, &copy(message, number))? {
+            Some(false) => return Ok(number),
+            Some(true) => unexamined = unexamined.saturating_sub(1),
+            // Later copies outlive the earlier ones in the window.
+            None => free = free.or(Some(number)),
+        }
+        if free.is_some() && (unexamined == 0 || has_nonce) {
+            break;
+        }
+    }
+    // At feature level 0, the window compares only ids and so has every copy.
+    free.ok_or_else(|| {
+        let why = format!(
+            "a message with the id \"{}\" was purged or has expired, and topic {} cannot store that id again yet: the \
+             limit is {COPIES_MAX} copies in {} minutes, and one at feature level 0; give it another id, or send it later",
+            excerpt(&message.id),
+            message.topic,
+            MESSAGE_ID_WINDOW_MS / 60_000
+        );
+        Refused::new(Code::PreconditionFailed, why)
+    })
+}
+
+/// Stored, so the form of the property never changes. Every release hides it from consumers.
+fn copy(original: &Message, number: usize) -> Message {
+    let mut copy = original.clone();
+    if number > 0 {
+        let nonce = system_property(&original.properties.user, NONCE).unwrap_or_default();
+        set_system_property(&mut copy.properties.user, NONCE, format!("{nonce}#{number}"));
+    }
+    copy
+}
+
+/// `None` if the window does not have the message.
+fn is_deleted(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result<Option<bool>, Refused> {
+    let (state, record) = (&hosted.state, record_of(message, QueueId(0), UnixMillis(0)));
+    let fingerprint = record.fingerprint();
+    if message.message_type == MessageType::Transaction {
+        return Ok(state.is_half_deleted(topic, record.id, fingerprint));
+    }
+    let first = state.stored_before(topic, [(record.id, fingerprint)]).and_then(|mut first| first.pop());
+    let Some(first) = first else { return Ok(None) };
+    Ok(Some(match state.scheduled_before(topic, &record) {
+        Some(timer) => is_timer_deleted(hosted, topic, timer, first.stored_at)?,
+        None => state.is_deleted(topic, first.queue, first.offset),
+    }))
+}
+
+/// Whether a delayed message has fired and was then deleted. The window does not have its queue offset. If it cannot
+/// be found where messages of its age were deleted, it counts as deleted: a duplicate is better than a loss.
+fn is_timer_deleted(
+    hosted: &HostedGroup,
+    topic: TopicId,
+    timer: PhysicalOffset,
+    stored_at: UnixMillis,
+) -> Result<bool, Refused> {
+    let state = &hosted.state;
+    let may_have_deleted = |queue: QueueId, since: UnixMillis| {
+        let start = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.start);
+        start > 0 && state.offset_at(topic, queue, since).is_none_or(|first| first.get() <= start)
+    };
+    // The record of a pending timer is never released.
+    let record = record_at(hosted, state.timer_place(timer))?;
+    let first = record.and_then(|record| StoredMessage::decode(&record).ok());
+    let Some((queue, due)) = first.and_then(|first| Some((first.queue, first.properties.deliver_at_ms?)))
+    else {
+        let queues = state.topic_by_id(topic).map_or(0, |topic| topic.settings.queues);
+        return Ok(!state.is_recalled(None, timer)
+            && (0..queues).any(|queue| may_have_deleted(QueueId(queue), stored_at)));
+    };
+    let due = UnixMillis(due);
+    Ok(state.timer(due, timer) == TimerState::Over
+        && may_have_deleted(queue, due)
+        && state.place_of_record(topic, queue, timer, Some(due)).is_none())
+}
+
+/// Whether the response to a packed send names a batch record whose first message is deleted.
+pub(super) async fn repeats_deleted_batch(
+    hosted: &HostedGroup,
+    topic: TopicId,
+    response: &GroupResponse,
+) -> Result<bool, Ended> {
+    let GroupResponse::Stored(stored) = response else { return Ok(false) };
+    let Some(&Stored { place: StoredAs::Queue { queue: Some(queue), offset }, is_repeat: true, .. }) =
+        stored.first()
+    else {
+        return Ok(false);
+    };
+    // The response needed no entry, and a deposed leader has not heard of a later purge.
+    barrier(hosted).await?;
+    Ok(hosted.state.is_deleted(topic, queue, offset))
+}
+
+/// Rejects the batches that an edge has packed if they repeat a deleted one. The edge then sends their messages.
+pub(in crate::execution) async fn reject_deleted_batches(
+    hosted: &HostedGroup,
+    batches: &[NewBatch],
+    response: &mut GroupResponse,
+) -> Result<(), Ended> {
+    let GroupResponse::Records(RecordResponse::Appended(results)) = response else { return Ok(()) };
+    for (batch, result) in batches.iter().zip(results).filter(|(batch, _)| batch.packed.is_some()) {
+        let Some(first) = result.as_ref().ok().copied().filter(|first| first.is_repeat) else { continue };
+        barrier(hosted).await?;
+        let topic = hosted.state.topic(batch.topic.as_str());
+        if topic.is_none_or(|topic| hosted.state.is_deleted(topic.id, first.queue, first.offset)) {
+            let why =
+                format!("topic {} has deleted this batch, and takes it only as single messages", batch.topic);
+            *result = Err(Refused::new(Code::PreconditionFailed, why).into());
+        }
+    }
+    Ok(())
+}
