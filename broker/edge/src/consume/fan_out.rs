@@ -105,9 +105,14 @@ impl Polls<'_> {
     async fn call(&self, poll: &PollOf<'_>, request: &GroupRequest, until: Instant) -> Answer {
         poll.waits.store(true, Ordering::Relaxed);
         let caller = self.consumer.router.caller();
-        let answer =
+        let is_renewed = matches!(request, GroupRequest::Receive(receive) if receive.auto_renew);
+        let term = is_renewed.then(|| caller.leaders().get(poll.group).term);
+        let mut answer =
             caller.call_noting(poll.group, self.context, request, until, &poll.may_have_executed).await;
         poll.waits.store(matches!(answer, Err(CallFailed::NoAnswer { .. })), Ordering::Relaxed);
+        if let (Some(term), Ok(GroupResponse::Receive(received))) = (term, &mut answer) {
+            self.consumer.remember_arrival(poll.group, term, received);
+        }
         answer
     }
 }

@@ -3,6 +3,7 @@
 //! With [`offsets`], members pull from the queues that the `coordinator` lets them divide, and commit their positions.
 //! With *leases*, they [`receive`] single messages, which are redelivered unless they are acknowledged (`receipts`).
 
+mod arrived;
 mod consumer_groups;
 mod consumption;
 mod coordinator;
@@ -30,11 +31,12 @@ pub struct Consumer {
     metadata: Metadata,
     clients: Clients,
     responses: Arc<NodeBudget>,
+    arrived: Arc<arrived::Arrived>,
 }
 
 impl Consumer {
     pub(crate) fn new(router: Router, metadata: Metadata, clients: Clients) -> Self {
-        Self { router, metadata, clients, responses: Arc::default() }
+        Self { router, metadata, clients, responses: Arc::default(), arrived: Arc::default() }
     }
 
     /// The budget for the responses of a new connection.

@@ -1,5 +1,7 @@
 //! The requests and responses of the group coordinator.
 
+use std::ops::Range;
+
 use ledgermq_common::{ConsumerGroupName, QueueId, Term, TopicName};
 use tokio::time::Instant;
 
@@ -13,6 +15,8 @@ pub enum CoordinatorRequest {
     Watch(WatchGroups),
     Lock(QueueLocks),
     Unlock(QueueLocks),
+    /// The epochs of deliveries that an earlier leader granted, and that this node has passed on to their clients.
+    DeliveriesArrived(Vec<Range<u64>>),
 }
 
 /// Orders the changes that require a rebalance: of members, their subscriptions, released locks and the mode. Each

@@ -94,7 +94,7 @@ async fn transfer_leadership(node: &Node, hosted: &HostedGroup, replicas: &[Repl
         replicas.iter().filter(|replica| replica.is_voter && replica.node != own).map(|r| r.node).collect();
     voters.sort_by_key(|voter| (*voter < own, *voter));
     for voter in voters {
-        match hosted.group().hand_over_to(NodeId(voter), STEP_WITHIN).await {
+        match hosted.transfer_to(NodeId(voter), STEP_WITHIN).await {
             Ok(()) => return,
             Err(error) => {
                 tracing::warn!(group = %hosted.name(), voter, %error, "failed to transfer leadership")

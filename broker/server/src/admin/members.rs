@@ -250,7 +250,7 @@ async fn hand_over(group: &HostedGroup, members: &Members, within: Duration) -> 
     let Some(heir) = heirs.min_by_key(|peer| peer.lag_entries) else {
         return Error::aborted("leadership was lost");
     };
-    match group.group().hand_over_to(heir.node, within).await {
+    match group.transfer_to(heir.node, within).await {
         Ok(()) => Error::aborted("leadership was transferred"),
         Err(error) => Error::aborted(error.to_string()),
     }

@@ -1,7 +1,7 @@
 //! Leadership of a group given to a node that an operator names.
 //!
-//! Leadership is no state of the log: nothing is proposed here, and whoever leads afterwards has every
-//! acknowledged message. For what is passed on, see [`super::at_leader`].
+//! Leadership is no state of the log, and whoever leads afterwards has every acknowledged message. For what is passed
+//! on, see [`super::at_leader`].
 //!
 //! | Found | Answer |
 //! |---|---|
@@ -50,7 +50,7 @@ impl AtLeader for TransferLeadershipRequest {
         }
         // The error must arrive before the router's own, which blames the broker group.
         let within = within.mul_f64(0.9);
-        group.group().hand_over_to(NodeId(self.node), within).await.map_err(|error| {
+        group.transfer_to(NodeId(self.node), within).await.map_err(|error| {
             let text = error.to_string();
             match error {
                 HandOverError::NotLeader { .. } | HandOverError::Stopped => Error::aborted(text),

@@ -1,8 +1,7 @@
 //! Deliveries of which this node knows that they were passed on to their client.
 //!
-//! In memory only, for leases that are renewed by the server: a new leader knows of none, so what the
-//! one before delivered is renewed only if that one had renewed it already ([`super::renewal`]). Kept
-//! for longer than the first lease lasts; afterwards the renewal itself is the proof.
+//! In memory only, for leases that are renewed by the server. Kept for longer than the first lease lasts; afterwards
+//! the renewal itself is the proof. [`super::renewal`] says how a new leader learns of them.
 
 use hashbrown::{HashMap, HashSet};
 use ledgermq_edge::request::validate::AUTO_RENEW_LEASE_MS;

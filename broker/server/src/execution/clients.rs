@@ -6,10 +6,12 @@
 //! lapse would deliver its messages twice.
 
 use hashbrown::HashMap;
+use ledgermq_common::Term;
 use ledgermq_common::limits::CLIENT_EXPIRY_MS;
 use ledgermq_state::ClientHash;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -23,6 +25,8 @@ const CLIENTS_MAX: usize = 500_000;
 #[derive(Debug)]
 pub struct Liveness {
     since: Mutex<Instant>,
+    /// The term that began at `since`.
+    term: AtomicU64,
     heard: Mutex<HashMap<ClientHash, Known>>,
     /// Shared while a client's release or change of a lease is replicated, and exclusive during a scan for renewals.
     /// A renewal that did not see such a change would undo it.
@@ -55,13 +59,27 @@ impl OpenPoll {
 
 impl Default for Liveness {
     fn default() -> Self {
-        Self { since: Mutex::new(Instant::now()), heard: Mutex::default(), lease_changes: RwLock::default() }
+        Self {
+            since: Mutex::new(Instant::now()),
+            term: AtomicU64::new(0),
+            heard: Mutex::default(),
+            lease_changes: RwLock::default(),
+        }
     }
 }
 
 impl Liveness {
+    /// A leader calls this before it judges a client. Otherwise a request that has waited for the election could find
+    /// every client silent.
+    pub fn enter_term(&self, term: Term) {
+        if self.term.load(Ordering::Acquire) < term.get() {
+            self.leadership_began();
+            self.term.fetch_max(term.get(), Ordering::Release);
+        }
+    }
+
     /// This node became leader: what it heard before is old.
-    pub fn leadership_began(&self) {
+    fn leadership_began(&self) {
         *self.since.lock() = Instant::now();
     }
 

@@ -16,9 +16,11 @@ use std::time::Duration;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::request::{Arrival, Fate};
 use ledgermq_state::{ChangeInvisible, Command, ConsumerGroupId, DeliveryEpoch, Granted, TopicId};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::arrivals::Handing;
+use super::coordinator::transfer::InFlight;
 use super::hosted_group::HostedGroup;
 
 /// A node repeats a receive as soon as it reaches the leader again.
@@ -82,16 +84,23 @@ pub(super) fn unless_it_arrives(
     of: Of,
     handed: Vec<Handed>,
     is_renewed: bool,
+    in_flight: Option<InFlight>,
 ) -> Arrival {
     // The word comes from wherever the answer was dropped.
     let (hosted, runtime, handed) = (Arc::clone(hosted), Handle::current(), Arc::new(handed));
+    let in_flight = Mutex::new(in_flight);
     Arrival::new(move |fate| {
+        // A transfer of leadership waits until this is dropped.
+        let in_flight = in_flight.lock().take();
         let (hosted, handed) = (Arc::clone(&hosted), Arc::clone(&handed));
         match fate {
             Fate::Arrived if is_renewed => hosted.arrivals.arrived(handed.iter().map(|of| of.epoch)),
             Fate::Arrived => {}
             Fate::NotBegun => {
-                runtime.spawn(async move { free(&hosted, of, &handed).await });
+                runtime.spawn(async move {
+                    free(&hosted, of, &handed).await;
+                    drop(in_flight);
+                });
             }
             Fate::CutOff => {
                 runtime.spawn(async move { retry(&hosted, of, &handed).await });

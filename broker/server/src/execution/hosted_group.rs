@@ -31,6 +31,7 @@ use super::beside::Beside;
 use super::check_back::CheckBack;
 use super::clients::Liveness;
 use super::coordinator::Coordinator;
+use super::coordinator::transfer::DeliveryGate;
 use super::inspect::History;
 use super::lite::Told;
 use super::long_poll::LongPoll;
@@ -116,6 +117,7 @@ pub struct HostedGroup {
     pub(super) waiters: Arc<Waiters>,
     pub(super) liveness: Liveness,
     pub(super) arrivals: Arrivals,
+    pub(super) deliveries: DeliveryGate,
     pub(super) shared_entries: SharedEntries,
     pub(super) subscriptions: Subscriptions,
     pub(super) check_back: Arc<CheckBack>,
@@ -234,6 +236,7 @@ impl HostedGroup {
             waiters: parts.waiters,
             liveness: Liveness::default(),
             arrivals: Arrivals::default(),
+            deliveries: DeliveryGate::default(),
             shared_entries: SharedEntries::default(),
             subscriptions: Subscriptions::new(parts.settings.subscription_lapse),
             check_back: Arc::default(),
@@ -319,6 +322,7 @@ impl HostedGroup {
         if !self.leads() {
             self.becomes_ready(context).await?;
         }
+        self.liveness.enter_term(self.term());
         if self.holds_requests() {
             let reason = format!(
                 "it was restored or recovered on node {}, and is waiting until its members have the log; start them",
@@ -661,7 +665,6 @@ fn for_edge(leadership: ledgermq_raft_store::Leadership) -> Leadership {
 /// Tells the edge who leads. Long polls watch leadership themselves.
 async fn follow_leadership(hosted: std::sync::Weak<HostedGroup>, announce: watch::Sender<Leadership>) {
     let Some(mut leadership) = hosted.upgrade().map(|hosted| hosted.raft_leadership.clone()) else { return };
-    let mut led = false;
     loop {
         let now = *leadership.borrow_and_update();
         announce.send_if_modified(|told| {
@@ -670,10 +673,9 @@ async fn follow_leadership(hosted: std::sync::Weak<HostedGroup>, announce: watch
             changed
         });
         let Some(hosted) = hosted.upgrade() else { return };
-        if now.is_leader_ready && !led {
-            hosted.liveness.leadership_began();
+        if now.is_leader_ready {
+            hosted.liveness.enter_term(now.term);
         }
-        led = now.is_leader_ready;
         drop(hosted);
         if leadership.changed().await.is_err() {
             return;

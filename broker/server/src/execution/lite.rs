@@ -196,6 +196,7 @@ pub async fn sweep_lite(hosted: Weak<HostedGroup>) {
         from = next.unwrap_or((TopicId(0), 0));
         let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
         idle.into_iter().for_each(|(topic, queue)| by_topic.entry(topic).or_default().push(queue));
+        hosted.liveness.enter_term(hosted.term());
         let gone = hosted.state.lite_clients();
         let gone = gone.into_iter().filter(|(_, client)| !hosted.liveness.is_alive(*client));
         let expired = by_topic.into_iter().flat_map(|(topic, queues)| {

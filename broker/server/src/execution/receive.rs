@@ -18,6 +18,7 @@
 //! | leadership lost while waiting | NotLeader at once; the edge goes on at the new leader |
 //! | client, or the node between, gone before the lease or with the answer | the messages are given back ([`super::give_back`]) |
 //! | the client says that it ends | its polls do, wherever they wait |
+//! | leadership is being [transferred](super::coordinator::transfer) | a receive with automatic renewal waits |
 //! | a quota is exceeded | a smaller batch, or the poll waits for quota before it plans |
 //! | a record cannot be read | the message is not delivered; its lease ends and it is tried again. A receive that has no other message fails |
 //! | stop of the process | MESSAGE_NOT_FOUND: the client polls again, elsewhere |
@@ -46,6 +47,7 @@ use tokio::time::Instant;
 
 use super::arrivals::{Handing, Repeater};
 use super::coordinator::mode;
+use super::coordinator::transfer::InFlight;
 use super::delivery::{Delivery, delivered};
 use super::give_back::{self, Handed, Of, Unclaimed};
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
@@ -79,6 +81,8 @@ struct Poll<'a> {
     membership: Option<Membership<'a>>,
     /// What the answer holds.
     handed: Mutex<Vec<Handed>>,
+    /// Set once the answer has leases that the leader renews.
+    in_flight: Option<InFlight>,
 }
 
 pub async fn receive(
@@ -146,6 +150,7 @@ async fn take(
         is_lite,
         membership,
         handed,
+        in_flight: None,
     };
     let repeated = poll.repeated();
     let is_new = repeated.is_empty() && request.batch_size > 0;
@@ -164,7 +169,7 @@ async fn take(
     let options = request.options;
     let remaining = if options.with_details { hosted.state.unleased(key.0, key.1, options.queue) } else { 0 };
     let (of, handed) = (poll.of(), poll.handed.into_inner());
-    let arrival = give_back::unless_it_arrives(hosted, of, handed, request.auto_renew);
+    let arrival = give_back::unless_it_arrives(hosted, of, handed, request.auto_renew, poll.in_flight);
     Ok(GroupResponse::Receive(Received { messages, delivery_timestamp: hosted.now(), arrival, remaining }))
 }
 
@@ -179,7 +184,7 @@ impl<'a> Poll<'a> {
     fn repeated(&self) -> Vec<Delivered> {
         let Some(attempt_id) = &self.request.attempt_id else { return Vec::new() };
         let (state, topic) = (&self.hosted.state, self.topic.id);
-        let deliveries = state.deliveries_of(
+        let mut deliveries = state.deliveries_of(
             self.consumer_group.id,
             topic,
             AttemptHash::of(self.client, attempt_id),
@@ -190,6 +195,10 @@ impl<'a> Poll<'a> {
             return Vec::new();
         }
         let by = if self.request.batch_size == 0 { Repeater::Cleanup } else { Repeater::Client };
+        if by == Repeater::Cleanup {
+            // The client has got these by a retry, perhaps from an earlier leader.
+            deliveries.retain(|of| of.renewal == 0 && !self.hosted.arrivals.contains(of.granted.epoch));
+        }
         let handings =
             self.hosted.arrivals.repeat(deliveries.iter().map(|delivery| delivery.granted.epoch), by);
         let again = deliveries.into_iter().zip(handings).filter_map(|(delivery, handing)| {
@@ -222,6 +231,11 @@ impl<'a> Poll<'a> {
                     return Ok(messages);
                 }
                 _ if poll.is_over() => break,
+                Look::Paused => {
+                    poll.wait_for(ends, hosted.deliveries.opened()).await?;
+                    poll.check_again_now();
+                    continue;
+                }
                 // Something was consumed or lost to another lease; there may be more behind it.
                 Look::Again => {
                     tokio::task::yield_now().await;
@@ -272,10 +286,15 @@ impl<'a> Poll<'a> {
     }
 
     async fn look_within(&mut self, grant: Grant<'_>, skipped_min: usize) -> Result<Look, Ended> {
+        let in_flight = match self.request.auto_renew.then(|| self.hosted.deliveries.try_enter()) {
+            Some(None) => return Ok(Look::Paused),
+            entered => entered.flatten(),
+        };
         self.batch = grant.messages();
         let look = self.look(skipped_min).await?;
         if let Look::Delivered { messages, .. } = &look {
             grant.settle(messages);
+            self.in_flight = in_flight;
         }
         Ok(look)
     }
@@ -306,7 +325,7 @@ impl<'a> Poll<'a> {
         let Some(grant) = grant else { return Ok(Vec::new()) };
         match self.look_within(grant, 1).await? {
             Look::Delivered { messages, .. } => Ok(messages),
-            Look::Again | Look::Nothing => Ok(Vec::new()),
+            Look::Again | Look::Nothing | Look::Paused => Ok(Vec::new()),
         }
     }
 
@@ -573,6 +592,8 @@ enum Look {
     },
     Again,
     Nothing,
+    /// By a transfer of leadership.
+    Paused,
 }
 
 /// There was hardly room for more.

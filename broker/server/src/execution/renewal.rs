@@ -8,16 +8,25 @@
 //! the first time: so that happens once a consumer has worked for [`FIRST_AFTER_MS`]. After
 //! [`RENEWED_MS_MAX`] in all it stops: a message a client holds for hours is stuck, and goes back by the
 //! group's retry policy. Extensions travel in batches, one log entry each.
+//!
+//! | The leader changes before the first renewal | What tells the next one |
+//! |---|---|
+//! | by a [transfer](super::coordinator::transfer) | the old leader renews early |
+//! | in any way | the node that passed the delivery on [reports](renew_reported) it |
+//! | and that node has failed too | nothing: the lease expires |
 
-use std::sync::{Arc, Weak};
+use std::ops::Range;
+use std::sync::Weak;
 use std::time::Duration;
 
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_edge::request::GroupResponse;
 use ledgermq_edge::request::validate::AUTO_RENEW_LEASE_MS;
 use ledgermq_state::{Command, ExtendLeases, LeaseExtension, RenewableLease};
 use tokio::time::MissedTickBehavior;
 
 use super::arrivals::Arrivals;
-use super::hosted_group::HostedGroup;
+use super::hosted_group::{Ended, HostedGroup};
 
 pub const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// Renewed when no more than this is left; above the interval of the scan, so that no lease ends
@@ -31,6 +40,8 @@ pub const RENEWED_MS_MAX: u64 = 3 * 60 * 60 * 1000;
 const EXTENSIONS_MAX: usize = 1024;
 /// Commands of one scan: beyond that the group has more leases than one leader can renew.
 const COMMANDS_PER_SCAN_MAX: usize = 64;
+const LEASES_MAX: usize = EXTENSIONS_MAX * COMMANDS_PER_SCAN_MAX;
+const ANY_END: UnixMillis = UnixMillis(u64::MAX);
 
 pub async fn renew_leases(hosted: Weak<HostedGroup>) {
     let Some(mut leadership) = hosted.upgrade().map(|hosted| hosted.raft_leadership()) else { return };
@@ -44,7 +55,10 @@ pub async fn renew_leases(hosted: Weak<HostedGroup>) {
         let Some(hosted) = hosted.upgrade() else { return };
         if hosted.leads() {
             leadership.borrow_and_update();
-            renew_due(&hosted).await;
+            let begun = hosted.now().saturating_add_ms(AUTO_RENEW_LEASE_MS - FIRST_AFTER_MS);
+            if let Err(ended) = renew_due(&hosted, RENEW_AHEAD_MS, begun).await {
+                tracing::debug!(group = %hosted.name(), ?ended, "failed to renew leases; will retry while this node leads");
+            }
         }
         hosted.liveness.sweep();
         hosted.arrivals.sweep();
@@ -56,17 +70,44 @@ fn is_known_to_have_arrived(lease: &RenewableLease, arrivals: &Arrivals) -> bool
     lease.renewal > 0 || arrivals.contains(lease.epoch)
 }
 
-async fn renew_due(hosted: &Arc<HostedGroup>) {
+/// Puts every known arrival into the log, and leaves the next leader a scan to spare.
+pub(super) async fn renew_early(hosted: &HostedGroup) -> Result<(), Ended> {
+    renew_due(hosted, 2 * RENEW_AHEAD_MS, ANY_END).await
+}
+
+/// DeliveriesArrived. When it returns, the arrivals are in the log.
+pub(super) async fn renew_reported(
+    hosted: &HostedGroup,
+    epochs: &[Range<u64>],
+) -> Result<GroupResponse, Ended> {
+    // Most of the reported deliveries are acknowledged, and would only fill the memory of arrivals.
+    let leases = hosted.state.leases_to_renew(ANY_END, LEASES_MAX).into_iter();
+    let mut open: Vec<_> = leases.filter(|lease| lease.renewal == 0).map(|lease| lease.epoch).collect();
+    open.sort_unstable();
+    let mut arrived = Vec::new();
+    for range in epochs {
+        let from = open.partition_point(|epoch| epoch.get() < range.start);
+        let to = open.partition_point(|epoch| epoch.get() < range.end).max(from);
+        arrived.extend(open.drain(from..to));
+    }
+    if !arrived.is_empty() {
+        hosted.arrivals.arrived(arrived.into_iter());
+        renew_early(hosted).await?;
+    }
+    Ok(GroupResponse::Done)
+}
+
+/// Renews the leases that end within `ahead_ms`, and those that were never renewed and end by `begun`.
+async fn renew_due(hosted: &HostedGroup, ahead_ms: u64, begun: UnixMillis) -> Result<(), Ended> {
     let _no_changes = hosted.liveness.lease_changes.write().await;
+    hosted.liveness.enter_term(hosted.term());
     let now = hosted.now();
-    let leases_max = EXTENSIONS_MAX * COMMANDS_PER_SCAN_MAX;
-    let soon = now.saturating_add_ms(RENEW_AHEAD_MS);
-    let mut due = hosted.state.leases_to_renew(soon, leases_max);
+    let soon = now.saturating_add_ms(ahead_ms);
+    let mut due = hosted.state.leases_to_renew(soon, LEASES_MAX);
     // Looked for apart, so that many of them cannot keep back what ends soon.
-    let begun = now.saturating_add_ms(AUTO_RENEW_LEASE_MS - FIRST_AFTER_MS);
-    let first = hosted.state.leases_to_renew(begun, leases_max).into_iter();
+    let first = hosted.state.leases_to_renew(begun, LEASES_MAX).into_iter();
     let first = first.filter(|lease| lease.renewal == 0 && lease.until > soon);
-    due.extend(first.take(leases_max - due.len()));
+    due.extend(first.take(LEASES_MAX - due.len()));
     let extensions: Vec<LeaseExtension> = due
         .into_iter()
         .filter(|lease| {
@@ -96,16 +137,13 @@ async fn renew_due(hosted: &Arc<HostedGroup>) {
         .collect();
     for batch in extensions.chunks(EXTENSIONS_MAX) {
         let command = Command::ExtendLeases(ExtendLeases { extensions: batch.to_vec() });
-        if let Err(ended) = hosted.propose(command.encode(hosted.now())).await {
-            tracing::debug!(group = %hosted.name(), ?ended, "failed to renew leases; this node stops renewing them");
-            return;
-        }
+        hosted.propose(command.encode(hosted.now())).await?;
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use ledgermq_common::clock::UnixMillis;
     use ledgermq_common::{QueueId, QueueOffset};
 
     use super::*;

@@ -4,7 +4,8 @@
 //! Memory of the leader. While all members of a group want the same of a topic nothing else is kept. Once
 //! they differ, the filters are in the log as well (`SetFilters`), before the first receive of the newcomer
 //! is planned: so a later leader, which has not heard the members yet, knows what it must not pass over.
-//! It takes what it finds there for alive until the time to lapse is over.
+//! It takes what it finds there for alive until the time to lapse is over. Before a transfer of leadership, the only filter
+//! of a group is recorded too ([`record_idle`]).
 //!
 //! | A member | Its filter |
 //! |---|---|
@@ -28,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ledgermq_common::Term;
 use ledgermq_edge::request::{Code, Filter, Refused};
 use ledgermq_state::{
@@ -46,6 +48,8 @@ pub use announced::{announce, expected_is_there};
 
 pub const FILTERS_MAX: usize = 16;
 const MEMBERS_OF_FILTER_MAX: usize = 4_096;
+/// Filters that are recorded before a transfer, one entry each.
+const TRANSFERRED_MAX: usize = 1_024;
 /// Clients that a report names for one filter.
 const CLIENTS_NAMED_MAX: usize = 4;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -110,6 +114,8 @@ struct Reign {
 struct Subscribed {
     filters: BTreeMap<FilterText, HeldFilter>,
     logged: Option<Instant>,
+    /// Its filter is to be in the log for the next leader, although all members agree.
+    is_transferred: bool,
 }
 
 #[derive(Debug)]
@@ -288,6 +294,27 @@ impl Subscriptions {
         self.reign.lock().known.get(&key).map(Subscribed::to_record).unwrap_or_default()
     }
 
+    /// Marks and returns the subscriptions with one filter and no open receive. An open receive is repeated at the next
+    /// leader at once.
+    fn begin_transfer(&self, term: Term) -> Vec<Key> {
+        let is_idle = |held: &HeldFilter| {
+            let members = || held.members.values();
+            members().all(|member| member.polls == 0)
+                && (held.kept_until.is_some() || members().any(|member| !member.is_over()))
+        };
+        let mut reign = self.reign(term);
+        let idle = reign.known.iter_mut().filter(|(_, of)| !of.differs() && of.filters.values().any(is_idle));
+        let marked = idle.take(TRANSFERRED_MAX).map(|(key, subscribed)| {
+            subscribed.is_transferred = true;
+            *key
+        });
+        marked.collect()
+    }
+
+    pub fn end_transfer(&self) {
+        self.reign.lock().known.values_mut().for_each(|subscribed| subscribed.is_transferred = false);
+    }
+
     /// Drops the filters nobody alive has. What the log says is known from here on.
     fn sweep(&self, term: Term, recorded: Vec<(Key, Vec<String>)>, liveness: &Liveness) {
         let lapses = Instant::now() + self.lapse;
@@ -395,7 +422,7 @@ impl Subscribed {
             let held = HeldFilter { kept_until: Some(lapses), ..HeldFilter::new(text.wanted()) };
             (text, held)
         });
-        Self { filters: held.collect(), logged: None }
+        Self { filters: held.collect(), ..Self::default() }
     }
 
     fn differs(&self) -> bool {
@@ -418,10 +445,13 @@ impl Subscribed {
     }
 
     fn to_record(&self) -> Vec<String> {
-        if !self.differs() {
-            return Vec::new();
+        let texts = self.filters.keys().map(|text| text.0.clone());
+        match self.filters.len() {
+            // Apply keeps no list of one filter. Every release reads this list as a set.
+            1 if self.is_transferred => texts.clone().chain(texts).collect(),
+            0 | 1 => Vec::new(),
+            _ => texts.collect(),
         }
-        self.filters.keys().map(|text| text.0.clone()).collect()
     }
 
     fn conflict(&self, (consumer_group, topic): Key) -> Conflict {
@@ -514,6 +544,22 @@ async fn record(hosted: &HostedGroup, key: Key) -> Result<(), Ended> {
     if is_recorded(&filters) {
         return Ok(());
     }
+    set_filters(hosted, key, filters).await
+}
+
+/// Before a transfer of leadership. Otherwise a member with another filter that reaches the next leader first would
+/// skip the messages of members that are busy.
+pub async fn record_idle(hosted: &HostedGroup) -> Result<(), Ended> {
+    let subscriptions = &hosted.subscriptions;
+    let _one = subscriptions.recording.lock().await;
+    let keys = subscriptions.begin_transfer(hosted.term()).into_iter();
+    join_all(keys.map(|key| set_filters(hosted, key, subscriptions.to_record(key))))
+        .await
+        .into_iter()
+        .collect()
+}
+
+async fn set_filters(hosted: &HostedGroup, key: Key, filters: Vec<String>) -> Result<(), Ended> {
     let command = SetFilters { consumer_group: key.0, topic: key.1, filters };
     match hosted.propose(Command::SetFilters(command).encode(hosted.now())).await? {
         Answer::FiltersSet => Ok(()),
@@ -549,6 +595,7 @@ pub async fn watch_subscriptions(hosted: Weak<HostedGroup>) {
         if hosted.leads() {
             let recorded = hosted.state.differing_filters();
             let keys: Vec<Key> = recorded.iter().map(|(key, _)| *key).collect();
+            hosted.liveness.enter_term(hosted.term());
             hosted.subscriptions.sweep(hosted.term(), recorded, &hosted.liveness);
             for key in keys {
                 if let Err(ended) = record(&hosted, key).await {

@@ -434,7 +434,7 @@ impl Broker {
         self.signals.leaving.send_replace(true);
         self.edge.router().end_polls();
         let hand_overs = self.node.hosted_groups().map(|hosted| async move {
-            if let Err(error) = hosted.group().hand_over_avoiding(draining, HAND_OVER_TIME).await {
+            if let Err(error) = hosted.transfer_avoiding(draining, HAND_OVER_TIME).await {
                 tracing::warn!(group = %hosted.name(), %error, "failed to transfer leadership before the shutdown");
             }
         });

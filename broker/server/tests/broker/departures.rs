@@ -1,6 +1,8 @@
 //! Consumers that go, with a word and without one: what they hold is soon with others, and who has only
 //! changed its node keeps what it has.
 
+mod leaders;
+
 use std::time::Duration;
 
 use ledgermq_proto::rocketmq::{Code, Message, ReceiveMessageRequest};

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::support::client::{Receive, id, message, resource, tagged};
-use crate::support::{Client, Cluster, PATIENCE, admin, stop};
+use crate::support::{Client, Cluster, PATIENCE, admin, stop, transfer};
 
 const TAGS: [&str; 3] = ["a", "b", "c"];
 
@@ -378,5 +378,19 @@ async fn one_filter_too_many_is_refused_and_harms_nobody() {
     sender.send(message("other", "1", "body")).await;
     let receive = Receive { poll: Duration::ZERO, ..of("more") };
     assert_eq!(late.receive("other", "c", receive).await.0, Code::MessageNotFound, "another topic");
+    stop(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_member_loses_nothing_to_another_filter_that_comes_after_transfers() {
+    let cluster = start(3, 120_000, MessageType::Normal).await;
+    let (busy, newcomer) = (member(&cluster, 0, "busy").await, member(&cluster, 1, "newcomer").await);
+    assert!(drain(&busy, of("a")).await.is_empty());
+    send(&busy, &["a", "b"], 0, 3).await;
+    for _ in 0..2 {
+        transfer(&cluster, cluster.follower()).await;
+    }
+    assert_eq!(drain(&newcomer, of("b")).await, ids("b", 0, 3));
+    assert_eq!(drain(&busy, of("a")).await, ids("a", 0, 3));
     stop(cluster).await;
 }

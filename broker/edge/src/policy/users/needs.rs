@@ -196,7 +196,7 @@ fn of_coordinator(request: &CoordinatorRequest) -> Intent<'_> {
         CoordinatorRequest::Describe(of) => Intent::ListMembers(of.consumer_group.as_str()),
         CoordinatorRequest::CheckOffsetsMode(name) => Intent::ListMembers(name.as_str()),
         // Nodes send this in their own name.
-        CoordinatorRequest::Watch(_) => Intent::AdministerCluster,
+        CoordinatorRequest::Watch(_) | CoordinatorRequest::DeliveriesArrived(_) => Intent::AdministerCluster,
     }
 }
 

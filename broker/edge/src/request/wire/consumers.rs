@@ -50,6 +50,11 @@ pub(super) fn write_coordinator(asked: &CoordinatorRequest, now: Instant) -> for
         }),
         CoordinatorRequest::Lock(locks) => Request::Lock(write_locks(locks)),
         CoordinatorRequest::Unlock(locks) => Request::Unlock(write_locks(locks)),
+        CoordinatorRequest::DeliveriesArrived(epochs) => {
+            let epochs =
+                epochs.iter().map(|of| pb::deliveries_arrived::Range { start: of.start, end: of.end });
+            Request::DeliveriesArrived(pb::DeliveriesArrived { epochs: epochs.collect() })
+        }
     })
 }
 
@@ -111,6 +116,9 @@ pub(super) fn read_request(asked: Request, now: Instant) -> Result<GroupRequest,
         })),
         Request::Lock(locks) => Coordinator(CoordinatorRequest::Lock(read_locks(locks)?)),
         Request::Unlock(locks) => Coordinator(CoordinatorRequest::Unlock(read_locks(locks)?)),
+        Request::DeliveriesArrived(arrived) => Coordinator(CoordinatorRequest::DeliveriesArrived(
+            arrived.epochs.iter().map(|of| of.start..of.end).collect(),
+        )),
         Request::SendBack(failed) => GroupRequest::SendBack(SendBack {
             consumer_group: consumer_group(&failed.consumer_group)?,
             physical: PhysicalOffset(failed.physical_offset),

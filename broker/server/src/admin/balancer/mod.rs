@@ -209,7 +209,7 @@ async fn give(node: &Node, offer: &LeaderOffer) -> Option<u32> {
     let lag_max = Duration::from_millis(node.config().raft.election_timeout_min_ms).min(TRANSFER_TIMEOUT);
     timeout(lag_max, caught_up(&hosted, to)).await.ok().filter(|()| choose() == Some(group))?;
     balancer.damping.lock().release(group);
-    match hosted.group().hand_over_to(to, TRANSFER_TIMEOUT).await {
+    match hosted.transfer_to(to, TRANSFER_TIMEOUT).await {
         Ok(()) => {
             balancer.moved.fetch_add(1, Ordering::Relaxed);
             tracing::info!(group = %hosted.name(), %to, "transferred leadership to balance the leaders");

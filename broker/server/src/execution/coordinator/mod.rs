@@ -6,6 +6,7 @@
 //! | [`generations`] | which consumer groups must rebalance, and the long poll for that |
 //! | [`locks`] | exclusive ownership of queues |
 //! | [`mode`] | whether a consumer group is consumed by leases or by offsets |
+//! | [`transfer`] | what the leader writes to the log before it gives up leadership |
 //!
 //! Members, locks and modes are replicated, and only their changes are log entries. Heartbeats and generations are in
 //! the leader's memory.
@@ -14,6 +15,7 @@ mod generations;
 mod locks;
 pub(super) mod members;
 pub(super) mod mode;
+pub(super) mod transfer;
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -27,7 +29,7 @@ use tokio::time::MissedTickBehavior;
 pub(super) use self::generations::Generations;
 use self::mode::LeaseActivity;
 use super::hosted_group::{Ended, HostedGroup};
-use super::send_back;
+use super::{renewal, send_back};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -43,7 +45,8 @@ pub async fn execute(
     context: &CallContext,
     request: &CoordinatorRequest,
 ) -> Result<GroupResponse, Ended> {
-    if !matches!(request, CoordinatorRequest::CheckOffsetsMode(_)) {
+    if !matches!(request, CoordinatorRequest::CheckOffsetsMode(_) | CoordinatorRequest::DeliveriesArrived(_))
+    {
         check_level(hosted)?;
     }
     match request {
@@ -57,6 +60,7 @@ pub async fn execute(
         CoordinatorRequest::Watch(watch) => generations::watch(hosted, context, watch).await,
         CoordinatorRequest::Lock(queues) => locks::lock(hosted, queues).await,
         CoordinatorRequest::Unlock(queues) => locks::unlock(hosted, queues).await,
+        CoordinatorRequest::DeliveriesArrived(epochs) => renewal::renew_reported(hosted, epochs).await,
     }
 }
 
@@ -70,6 +74,7 @@ pub fn name_of(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::Watch(_) => "await_members",
         CoordinatorRequest::Lock(_) => "lock_queues",
         CoordinatorRequest::Unlock(_) => "unlock_queues",
+        CoordinatorRequest::DeliveriesArrived(_) => "deliveries_arrived",
     }
 }
 
