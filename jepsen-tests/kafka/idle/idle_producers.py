@@ -53,7 +53,7 @@ def senders() -> dict[tuple[str, str], list[str]]:
         "kafkajs": kafkajs(),
     }
     modes = {(client, mode): commands[client] for client in commands for mode in ["idempotent", "transactional"]}
-    return modes | {("kafkajs", mode): commands["kafkajs"] for mode in ["concurrent", "keyless"]}
+    return modes | {("kafkajs", "keyless"): commands["kafkajs"]}
 
 
 def kcat(bootstrap: str, topic: str, *arguments: str, text: str = "") -> list[str]:
@@ -100,7 +100,8 @@ def check(bootstrap: str, running: dict[str, "subprocess.Popen[str]"], other_top
     sys.stdin.readline()
     # A broker group forgets a few idle producers with each batch that it stores.
     options = ["-P", "-Xenable.idempotence=true", "-Xbatch.num.messages=1"]
-    kcat(bootstrap, other_topic, *options, text="x\n" * len(running))
+    for partition in PARTITIONS:
+        kcat(bootstrap, other_topic, f"-p{partition}", *options, text="x\n" * len(running))
     known = [topic for topic in running if not all(is_without_producers(bootstrap, topic, of) for of in PARTITIONS)]
     problems += [f"{topic} was not forgotten" for topic in known]
     for numbers in ROUNDS[1:]:
@@ -108,8 +109,7 @@ def check(bootstrap: str, running: dict[str, "subprocess.Popen[str]"], other_top
     sent = [number for numbers in ROUNDS for number in numbers]
     for topic in running:
         stored = [int(value) for value in kcat(bootstrap, topic, "-C", "-e", "-o", "beginning")]
-        # KafkaJS does not keep the order of concurrent sends.
-        ordered = sorted(stored) if topic.endswith(("concurrent", "keyless")) else stored
+        ordered = sorted(stored) if topic.endswith("keyless") else stored
         if any([of for of in ordered if of % 2 == odd] != [of for of in sent if of % 2 == odd] for odd in (0, 1)):
             problems.append(f"{topic} has {stored}")
     return problems

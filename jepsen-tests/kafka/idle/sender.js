@@ -4,7 +4,6 @@ import kafkajs from "kafkajs";
 
 const { Kafka, Partitioners, logLevel } = kafkajs;
 const [bootstrap, topic, mode] = process.argv.slice(2);
-const isKeyless = mode === "keyless";
 const kafka = new Kafka({
   brokers: bootstrap.split(","),
   logLevel: logLevel.ERROR,
@@ -20,13 +19,10 @@ const producer = kafka.producer({
 await producer.connect();
 for await (const line of createInterface({ input: process.stdin })) {
   const sender = mode === "transactional" ? await producer.transaction() : producer;
-  const messages = line.split(" ").map((value) => (isKeyless ? { value } : { partition: Number(value) % 2, value }));
-  const sends = [];
-  while (messages.length > 0) {
-    sends.push(sender.send({ topic, messages: messages.splice(0, isKeyless ? 1 : 2) }));
-    if (mode !== "concurrent") await sends.at(-1);
+  // When a send goes to two brokers and one redirects it, KafkaJS can repeat the other part under new sequence numbers.
+  for (const value of line.split(" ")) {
+    await sender.send({ topic, messages: [mode === "keyless" ? { value } : { partition: Number(value) % 2, value }] });
   }
-  await Promise.all(sends);
   if (mode === "transactional") await sender.commit();
   console.log("acknowledged");
 }
