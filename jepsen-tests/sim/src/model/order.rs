@@ -139,6 +139,10 @@ impl Order {
         (0..usize::MAX).map_while(|number| self.place_of_copy(step, number)).collect()
     }
 
+    pub fn has_expired(&self, step: Step) -> bool {
+        self.place(step).is_some_and(|place| self.expired.contains(&place))
+    }
+
     pub fn is_consumed(&self, step: Step) -> bool {
         self.place(step).is_some_and(|place| self.deliveries.get(&place).is_some_and(|of| of.is_consumed))
     }

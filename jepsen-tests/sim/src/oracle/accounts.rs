@@ -8,6 +8,7 @@ use super::{Oracle, Send, Tallies};
 use crate::model::Place;
 use crate::model::accounts::Kept;
 use crate::model::offsets::Wish;
+use crate::model::order::Step;
 use crate::names::{BOOK_QUEUES, Book, ORDERED_GROUP, Reader};
 use crate::workload::{At, Item, ResetTo, letter_hash};
 
@@ -44,6 +45,16 @@ impl Oracle {
     /// Whether the message has expired, so that its repeat is no longer a duplicate.
     pub fn has_expired(&self, book: Book, name: &str) -> bool {
         self.0.lock().model.accounts().has_expired(&(book, name.to_owned()))
+    }
+
+    /// Where the message was, if it has expired.
+    pub fn expired_place(&self, book: Book, name: &str) -> Option<Place> {
+        let stored = self.0.lock().model.accounts().place(&(book, name.to_owned()));
+        stored.filter(|_| self.has_expired(book, name)).map(|stored| stored.place)
+    }
+
+    pub fn step_has_expired(&self, step: Step) -> bool {
+        self.0.lock().model.order().has_expired(step)
     }
 
     pub fn any_has_expired(&self, items: &[Item]) -> bool {

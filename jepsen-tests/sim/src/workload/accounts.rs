@@ -226,6 +226,9 @@ impl Client {
                 self.oracle.batch_refused(&self.who, items, partly);
                 return None;
             }
+            if sending::is_expired_id(&answer) && self.oracle.any_has_expired(items) {
+                return None;
+            }
             self.is_surprised("a batch", &answer);
             return std::future::pending().await;
         }
@@ -242,6 +245,7 @@ impl Client {
             Some(places) if places.len() == 1 => {
                 self.oracle.batch_stored(&self.who, std::slice::from_ref(item), &places);
             }
+            None if sending::is_expired_id(&answer) && self.oracle.has_expired(item.book, &item.id) => {}
             _ => {
                 self.is_surprised("a message of a book", &answer);
                 std::future::pending().await

@@ -56,6 +56,12 @@ impl Client {
             let Ok(answer) = self.send_once(message).await else { continue };
             return match &answer {
                 GroupResponse::Stored(stored) if stored.len() == 1 => stored.first().copied(),
+                answer
+                    if sending::is_expired_id(answer)
+                        && self.oracle.has_expired(Book::Reminders, &message.id) =>
+                {
+                    None
+                }
                 answer => {
                     self.is_surprised("a delayed send", answer);
                     None

@@ -206,6 +206,7 @@ impl Client {
                     self.oracle.step_stored(&self.who, step, queue, offset);
                     return;
                 }
+                Ok(answer) if sending::is_expired_id(&answer) && self.oracle.step_has_expired(step) => return,
                 Ok(GroupResponse::Moved) => self.learn(placer).await,
                 Ok(answer) => {
                     self.is_surprised(&id, &answer);

@@ -72,6 +72,11 @@ impl Client {
                         self.oracle.send_answered(&self.who, name, *at, body);
                         return *at;
                     }
+                    if is_expired_id(&answer)
+                        && let Some(place) = self.oracle.expired_place(Book::Orders, name)
+                    {
+                        return At { place, is_repeat: true, physical: None };
+                    }
                     self.is_surprised(name, &answer);
                     return std::future::pending().await;
                 }
@@ -151,6 +156,11 @@ impl Client {
             answer => answer,
         }
     }
+}
+
+/// Whether a send was rejected because its id has expired and cannot be stored again, as at feature level 0.
+pub(super) fn is_expired_id(answer: &GroupResponse) -> bool {
+    matches!(answer, GroupResponse::Refused(refused) if refused.message.contains("cannot store that id again"))
 }
 
 /// Of messages that were sent, where all is told of them that there is to tell.
