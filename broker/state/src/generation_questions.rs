@@ -147,20 +147,24 @@ impl BrokerState {
         self.applied_state().range(topic, queue.get()).is_none_or(|range| offset.get() < range.min)
     }
 
-    /// Whether a half message was committed and then [deleted](Self::is_deleted). `None` if the window does not have
-    /// it.
-    pub fn is_half_deleted(&self, topic: TopicId, id: &str, fingerprint: Fingerprint) -> Option<bool> {
+    /// Where and when a half message was committed, if it was. `None` if the window does not have it.
+    pub fn commit_of_half(
+        &self,
+        topic: TopicId,
+        id: &str,
+        fingerprint: Fingerprint,
+    ) -> Option<Option<StoredAt>> {
         let applied = self.applied_state();
         let key =
             WindowKey::seeded(HALF_KEY_SEED, applied.feature_level(), topic, id.as_bytes(), || fingerprint);
         let half = PhysicalOffset(applied.window.find(key)?.offset);
-        let outcome = applied.transactions.outcomes.find(half).copied();
-        drop(applied);
-        Some(
-            outcome.is_some_and(|of| {
-                of.decision == Decision::Commit && self.is_deleted(topic, of.queue, of.offset)
-            }),
-        )
+        let commit = applied.transactions.outcomes.find(half).filter(|of| of.decision == Decision::Commit);
+        Some(commit.map(|of| StoredAt {
+            queue: of.queue,
+            offset: of.offset,
+            stored_at: of.decided_at,
+            repeated: true,
+        }))
     }
 
     /// Whether the group, by its name, has consumed this broker group's share up to the end of the

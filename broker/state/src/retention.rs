@@ -124,6 +124,11 @@ impl BrokerState {
         self.applied_state().keeping.expired_unread.get(&(consumer_group, topic)).copied().unwrap_or(0)
     }
 
+    /// Whether the topic has deleted a message that some consumer group had not consumed.
+    pub fn has_expired_unread(&self, topic: TopicId) -> bool {
+        self.applied_state().keeping.expired_unread.iter().any(|(key, count)| key.1 == topic && *count > 0)
+    }
+
     pub fn retention_view(&self) -> RetentionView {
         let applied = self.applied_state();
         let progress = applied.keeping.progress;

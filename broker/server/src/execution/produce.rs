@@ -116,7 +116,7 @@ pub async fn send(
     }
     if send.messages.len() >= packing::MESSAGES_MIN
         && let Some(response) = Box::pin(send_packed(hosted, context, &topic, send)).await?
-        && !Box::pin(resends::repeats_deleted_batch(hosted, topic.id, &response)).await?
+        && !Box::pin(resends::repeats_deleted_batch(hosted, topic.id, &send.messages, &response)).await?
     {
         return Ok(response);
     }

@@ -11,8 +11,9 @@
 //! | [`COPIES_MAX`] deleted copies | rejected |
 //! | the deleted batch record of the send | stored as single records, which the window does not have |
 //!
-//! The state does not record whether a deleted message had been consumed, so that makes no difference. A message that is
-//! deleted after this check was retained while its send was in flight, and the send is a duplicate.
+//! A message that has outlived its retention counts as retained, unless a consumer group has missed a message of its
+//! topic. The state does not record whether any other deleted message had been consumed, so that makes no difference. A
+//! message that is deleted after this check was retained while its send was in flight, and the send is a duplicate.
 
 use std::sync::Arc;
 
@@ -21,12 +22,12 @@ use ledgermq_common::limits::MESSAGE_ID_WINDOW_MS;
 use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::remoting_fields::{NONCE, set_system_property, system_property};
-use ledgermq_common::{PhysicalOffset, QueueId, TopicName};
+use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::request::records::{NewBatch, RecordResponse};
 use ledgermq_edge::request::{Code, GroupResponse, Refused, Stored, StoredAs};
 use ledgermq_state::{StoredMessage, TimerState, TopicId};
 
-use super::{Ended, HostedGroup, record_of};
+use super::{Ended, HostedGroup, packing, record_of};
 use crate::execution::offsets::barrier;
 use crate::execution::records::record_at;
 
@@ -98,14 +99,35 @@ fn is_deleted(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result
     let (state, record) = (&hosted.state, record_of(message, QueueId(0), UnixMillis(0)));
     let fingerprint = record.fingerprint();
     if message.message_type == MessageType::Transaction {
-        return Ok(state.is_half_deleted(topic, record.id, fingerprint));
+        let commit = state.commit_of_half(topic, record.id, fingerprint);
+        return Ok(commit.map(|commit| {
+            commit.is_some_and(|at| is_gone(hosted, topic, (at.queue, at.offset), at.stored_at))
+        }));
     }
     let first = state.stored_before(topic, [(record.id, fingerprint)]).and_then(|mut first| first.pop());
     let Some(first) = first else { return Ok(None) };
     Ok(Some(match state.scheduled_before(topic, &record) {
         Some(timer) => is_timer_deleted(hosted, topic, timer, first.stored_at)?,
-        None => state.is_deleted(topic, first.queue, first.offset),
+        None => is_gone(hosted, topic, (first.queue, first.offset), first.stored_at),
     }))
+}
+
+fn is_gone(
+    hosted: &HostedGroup,
+    topic: TopicId,
+    (queue, offset): (QueueId, QueueOffset),
+    visible_at: UnixMillis,
+) -> bool {
+    hosted.state.is_deleted(topic, queue, offset) && !has_run_out(hosted, topic, visible_at)
+}
+
+/// Whether the retention of a message has passed, and no consumer group has missed a message of its topic.
+fn has_run_out(hosted: &HostedGroup, topic: TopicId, visible_at: UnixMillis) -> bool {
+    let retention_ms =
+        hosted.state.topic_retention(topic, hosted.settings.retention.retention_ms).retention_ms;
+    retention_ms > 0
+        && visible_at.saturating_add_ms(retention_ms) <= hosted.now()
+        && !hosted.state.has_expired_unread(topic)
 }
 
 /// Whether a delayed message has fired and was then deleted. The window does not have its queue offset. If it cannot
@@ -128,11 +150,13 @@ fn is_timer_deleted(
     else {
         let queues = state.topic_by_id(topic).map_or(0, |topic| topic.settings.queues);
         return Ok(!state.is_recalled(None, timer)
+            && !has_run_out(hosted, topic, stored_at)
             && (0..queues).any(|queue| may_have_deleted(QueueId(queue), stored_at)));
     };
     let due = UnixMillis(due);
     Ok(state.timer(due, timer) == TimerState::Over
         && may_have_deleted(queue, due)
+        && !has_run_out(hosted, topic, due)
         && state.place_of_record(topic, queue, timer, Some(due)).is_none())
 }
 
@@ -140,6 +164,7 @@ fn is_timer_deleted(
 pub(super) async fn repeats_deleted_batch(
     hosted: &HostedGroup,
     topic: TopicId,
+    messages: &[Message],
     response: &GroupResponse,
 ) -> Result<bool, Ended> {
     let GroupResponse::Stored(stored) = response else { return Ok(false) };
@@ -150,7 +175,8 @@ pub(super) async fn repeats_deleted_batch(
     };
     // The response needed no entry, and a deposed leader has not heard of a later purge.
     barrier(hosted).await?;
-    Ok(hosted.state.is_deleted(topic, queue, offset))
+    let first = hosted.state.batch_stored_before(topic, packing::identity(messages));
+    Ok(is_gone(hosted, topic, (queue, offset), first.map_or(hosted.now(), |first| first.stored_at)))
 }
 
 /// Rejects the batches that an edge has packed if they repeat a deleted one. The edge then sends their messages.
@@ -164,7 +190,7 @@ pub(in crate::execution) async fn reject_deleted_batches(
         let Some(first) = result.as_ref().ok().copied().filter(|first| first.is_repeat) else { continue };
         barrier(hosted).await?;
         let topic = hosted.state.topic(batch.topic.as_str());
-        if topic.is_none_or(|topic| hosted.state.is_deleted(topic.id, first.queue, first.offset)) {
+        if topic.is_none_or(|topic| is_gone(hosted, topic.id, (first.queue, first.offset), first.stored_at)) {
             let why =
                 format!("topic {} has deleted this batch, and takes it only as single messages", batch.topic);
             *result = Err(Refused::new(Code::PreconditionFailed, why).into());

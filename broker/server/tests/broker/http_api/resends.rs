@@ -139,6 +139,18 @@ fn a_message_that_expired_unread_is_stored_again() {
 }
 
 #[test]
+fn the_retry_of_a_consumed_message_stays_a_duplicate_after_it_has_expired() {
+    let cluster = start_with(1, |config| config.topics.retention_check_ms = 100);
+    let http = Http::of(&cluster.nodes[0]).with("Idempotency-Key", "7");
+    let (first, group) = (http.send("orders", "", "sold"), "/v1/topics/orders/groups/billing");
+    http.ack(group, &http.receive(group, "", 1)).ok();
+    http.request("PUT", "/v1/topics/orders/retention", json!({ "retention_ms": 1_000 }).to_string()).ok();
+    eventually("the message to expire", || (retained(&http, "orders") == 0).then_some(()));
+    assert_eq!(http.send("orders", "", "sold"), first);
+    http.assert_drained(group);
+}
+
+#[test]
 fn a_message_that_was_purged_too_often_is_rejected_with_the_way_out() {
     let cluster = start(1);
     let http = Http::of(&cluster.nodes[0]).with("Idempotency-Key", "7");
