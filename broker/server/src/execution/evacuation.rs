@@ -16,6 +16,7 @@
 //! | leadership changes | the next leader skips the marked offsets, and lets them expire |
 //! | the dead letter is redriven meanwhile | apply finds it marked, and appends nothing |
 //! | a dead letter cannot be read | it stays, with the later ones and their segments; an error in the log in every pass |
+//! | an open Kafka transaction, a waiting retry or the archive pins the log | the limit is exceeded until that ends |
 //! | the disk has no room for the copies | there is no plan, and the size limit deletes |
 
 use std::iter::successors;
@@ -64,21 +65,38 @@ struct OpenLetter {
     bytes: u64,
 }
 
-/// Plans the evacuation if at most half is retained of the log up to some horizon: `reach` beyond the cut, twice as
-/// far, and so on to its end. `None` otherwise, or if the disk has no room for the copies. Blocks.
-pub(super) fn plan(hosted: &HostedGroup, cut: PhysicalOffset, reach: u64) -> Option<Evacuation> {
+/// Plans the evacuation if enough has expired of the log up to some horizon: `gap` beyond the cut, twice as far, and so
+/// on to its end. Enough is half, or `expired_min`. `None` otherwise, or if the disk has no room for the copies. Blocks.
+pub(super) fn plan(
+    hosted: &HostedGroup,
+    cut: PhysicalOffset,
+    gap: u64,
+    expired_min: u64,
+) -> Option<Evacuation> {
     let end = hosted.state.log_end().get();
-    let horizons = successors(Some(reach.max(1)), |reach| reach.checked_mul(2))
+    let horizons = successors(Some(gap.max(1)), |reach| reach.checked_mul(2))
         .map(|reach| cut.get().saturating_add(reach))
         .take_while(|horizon| *horizon < end);
-    let mut plans =
-        horizons.chain([end]).filter_map(|horizon| plan_up_to(hosted, cut, PhysicalOffset(horizon)));
+    let mut plans = horizons
+        .chain([end])
+        .filter_map(|horizon| plan_up_to(hosted, cut, PhysicalOffset(horizon), gap, expired_min));
     plans.next().filter(|plan| has_room(hosted, plan))
 }
 
-fn plan_up_to(hosted: &HostedGroup, cut: PhysicalOffset, horizon: PhysicalOffset) -> Option<Evacuation> {
+fn plan_up_to(
+    hosted: &HostedGroup,
+    cut: PhysicalOffset,
+    horizon: PhysicalOffset,
+    gap: u64,
+    expired_min: u64,
+) -> Option<Evacuation> {
     let state = &hosted.state;
-    let live_max = horizon.get().saturating_sub(state.retention_view().released_below.get()) / 2;
+    let released = state.retention_view().released_below.get();
+    let length = horizon.get().saturating_sub(released);
+    let live_max = (length / 2).max(length.saturating_sub(expired_min));
+    // Copies push the cut ahead. While something else pins the log, it would reach them again and again.
+    let letters_cut = cut.min(PhysicalOffset(released.saturating_add(hosted.group.segment_bytes() + gap)));
+    let cut = |mobility| if matches!(mobility, Mobility::DeadLetters(_)) { letters_cut } else { cut };
     let (mut plan, mut ends) = (Evacuation::default(), Vec::new());
     let mut live = 0;
     for occupant in state.occupants(cut, horizon, live_max)? {
@@ -121,7 +139,7 @@ fn has_room(hosted: &HostedGroup, plan: &Evacuation) -> bool {
         tracing::warn!(
             group = %hosted.name(),
             needed_bytes = plan.sealed_bytes + plan.copied_bytes,
-            "the disk has no room to move the oldest retained messages, so topics.retention_bytes deletes them; \
+            "the disk has no room to move the oldest retained messages, so topics.retention_bytes will delete them; \
              free space on the disk, or lower that limit"
         );
     }
@@ -247,7 +265,7 @@ impl LetterQueue {
                 group = %hosted.name(),
                 topic = hosted.state.topic_by_id(self.topic).map(|topic| topic.name),
                 messages = self.open.len(),
-                "dead letters moved to new offsets, because the log has reached topics.retention_bytes"
+                "dead letters moved to new offsets, because the log is close to topics.retention_bytes"
             );
         }
         Ok(self.end)

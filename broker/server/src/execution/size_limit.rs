@@ -2,7 +2,7 @@
 //!
 //! | The start of the log | Its oldest messages | Kept files get what is left by |
 //! |---|---|---|
-//! | is at least half expired | are [evacuated](super::evacuation); only those that cannot move expire | the log after the cut |
+//! | has many expired bytes | are [evacuated](super::evacuation); only those that cannot move expire | the log after the cut |
 //! | otherwise | expire, with all older ones | the whole log |
 //!
 //! Segments count whole, including the active one and the preallocated next one. A replica can cut its log only at
@@ -25,6 +25,7 @@ use super::evacuation::{self, Evacuation};
 use super::hosted_group::HostedGroup;
 
 const GAPS: u64 = 8;
+const EVACUATION_GAPS: u64 = 2;
 /// Other files never make messages expire within this part of the limit from the end of the log.
 const RETAINED_PART_MIN: u64 = 4;
 
@@ -64,30 +65,43 @@ fn plan_beside(hosted: &HostedGroup, snapshot_bytes: u64) -> SizePlan {
     let (limit, segment_bytes) = (settings.log_bytes_max, settings.segment_bytes);
     let (released, end) = (state.retention_view().released_below.get(), state.log_end().get());
     let (permanent_bytes, kept_bytes) = (state.permanent_bytes(), state.expiring_kept_bytes());
-    let cut = |kept_bytes, retained_min| {
-        let other_bytes = permanent_bytes + snapshot_bytes + kept_bytes;
-        on_full_disk(hosted, bounds(end, limit, other_bytes, retained_min, hosted.group.segment_bytes()))
-    };
+    let other_bytes = permanent_bytes + snapshot_bytes;
+    let cut = |kept_bytes| on_full_disk(hosted, bounds(end, limit, other_bytes + kept_bytes, segment_bytes));
+    let segments_from = |start: u64| (end / segment_bytes + 2).saturating_sub(start / segment_bytes);
     let expiry_below = |cut: Cut| match cut.cleared > released {
         true => state.expiry_plan(hosted.now(), settings.retention_ms, Some(end.saturating_sub(cut.cleared))),
         false => Vec::new(),
     };
-    let (moving, deleting) = (cut(kept_bytes, 0), cut(0, limit / RETAINED_PART_MIN));
-    let can_move = moving.cleared > released && state.feature_level() >= features::KEPT_FILES;
-    let evacuation =
-        can_move.then(|| evacuation::plan(hosted, PhysicalOffset(moving.cleared), limit / GAPS)).flatten();
-    let (mut expiry, cleared, start) = match &evacuation {
-        None => (expiry_below(deleting), deleting.cleared, released),
-        Some(evacuation) if evacuation.fixed.is_empty() => (Vec::new(), moving.cleared, moving.start),
+    let deleting = cut(0);
+    let moving = on_full_disk(hosted, evacuation_bounds(end, limit, other_bytes + kept_bytes, segment_bytes));
+    // Without a cut, the plan only tells whether the log may displace kept files.
+    let is_pressed =
+        (other_bytes + kept_bytes).saturating_add(segments_from(released) * segment_bytes) > limit;
+    let can_move = (moving.cleared > released || is_pressed) && state.feature_level() >= features::KEPT_FILES;
+    // Moving writes messages a second time. That is worth more once the alternative is to delete them.
+    let gap = limit / GAPS;
+    let expired_min = match () {
+        () if is_pressed && kept_bytes > 0 => gap / 2,
+        () if deleting.cleared > released => gap,
+        () => EVACUATION_GAPS * gap,
+    };
+    let plan = || evacuation::plan(hosted, PhysicalOffset(moving.cleared.max(released)), gap, expired_min);
+    let evacuation = can_move.then(plan).flatten();
+    // A cut trails the end of the log, so it can leave one segment more than a log without pins has.
+    let segments_after = |cut: Cut| segments_from(cut.start.max(released)).saturating_sub(1).max(2);
+    let (mut expiry, cleared, segments) = match &evacuation {
+        None => (expiry_below(deleting), deleting.cleared, segments_from(released)),
+        Some(evacuation) if evacuation.fixed.is_empty() => {
+            (Vec::new(), moving.cleared, segments_after(moving))
+        }
         Some(evacuation) => {
-            let cut = cut(kept_bytes, limit / RETAINED_PART_MIN);
+            let cut = cut(kept_bytes);
             let mut expiry = expiry_below(cut);
             expiry.retain(|plan| evacuation.fixed.binary_search(&plan.topic).is_ok());
-            (expiry, moving.cleared, cut.start)
+            (expiry, moving.cleared, segments_after(cut))
         }
     };
     // Kept messages that can expire are older than those in the log, so they get the space that everything else leaves.
-    let segments = (end / segment_bytes + 2).saturating_sub(start.max(released) / segment_bytes);
     let kept_bytes_max = limit.saturating_sub(segments * segment_bytes + permanent_bytes);
     let spared_from = if deleting.cleared == 0 { end.saturating_sub(limit) } else { deleting.cleared };
     expiry.extend(state.kept_expiry_plan(settings.retention_ms, kept_bytes_max, PhysicalOffset(spared_from)));
@@ -120,13 +134,25 @@ async fn bytes_beside_segments(hosted: &HostedGroup) -> Result<u64, NotExecuted>
 }
 
 /// The first segment that may stay in a log that ends at `end`, and the offset below which messages expire.
-fn bounds(end: u64, limit: u64, other_bytes: u64, retained_min: u64, segment_bytes: u64) -> (u64, u64) {
-    let expired_max = end.saturating_sub(retained_min.max(segment_bytes));
+fn bounds(end: u64, limit: u64, other_bytes: u64, segment_bytes: u64) -> (u64, u64) {
+    let expired_max = end.saturating_sub((limit / RETAINED_PART_MIN).max(segment_bytes));
     let allowed = limit.saturating_sub(other_bytes) / segment_bytes;
     let excess = (end / segment_bytes + 2).saturating_sub(allowed);
     match excess.min(expired_max / segment_bytes) * segment_bytes {
         0 => (0, 0),
         start => (start, expired_max.min(start + limit / GAPS)),
+    }
+}
+
+/// The same for an evacuation. It begins [`EVACUATION_GAPS`] before the limit, because its copies need room until the
+/// segments are deleted.
+fn evacuation_bounds(end: u64, limit: u64, other_bytes: u64, segment_bytes: u64) -> (u64, u64) {
+    let gap = limit / GAPS;
+    let allowed = (limit - EVACUATION_GAPS * gap).saturating_sub(other_bytes) / segment_bytes;
+    let excess = (end / segment_bytes + 2).saturating_sub(allowed);
+    match excess.min(end.saturating_sub(gap) / segment_bytes) * segment_bytes {
+        0 => (0, 0),
+        start => (start, start + gap),
     }
 }
 
@@ -136,11 +162,18 @@ mod tests {
 
     #[test]
     fn whole_segments_and_other_files_count_and_expiry_leaves_room_for_a_snapshot() {
-        assert_eq!(bounds(1499, 1600, 0, 400, 100), (0, 0), "15 segments and the next one fit");
-        assert_eq!(bounds(1500, 1600, 0, 400, 100), (100, 300));
-        assert_eq!(bounds(1599, 1600, 0, 400, 100), (100, 300));
-        assert_eq!(bounds(1500, 1600, 250, 400, 100), (400, 600));
-        assert_eq!(bounds(1550, 1600, 9000, 400, 100), (1100, 1150), "the newest messages stay");
-        assert_eq!(bounds(1500, u64::MAX, 0, u64::MAX / 4, 100), (0, 0));
+        assert_eq!(bounds(1499, 1600, 0, 100), (0, 0), "15 segments and the next one fit");
+        assert_eq!(bounds(1500, 1600, 0, 100), (100, 300));
+        assert_eq!(bounds(1599, 1600, 0, 100), (100, 300));
+        assert_eq!(bounds(1500, 1600, 250, 100), (400, 600));
+        assert_eq!(bounds(1550, 1600, 9000, 100), (1100, 1150), "the newest messages stay");
+        assert_eq!(bounds(1500, u64::MAX, 0, 100), (0, 0));
+    }
+
+    #[test]
+    fn an_evacuation_begins_at_three_quarters_and_never_reaches_its_own_copies() {
+        assert_eq!(evacuation_bounds(1099, 1600, 0, 100), (0, 0));
+        assert_eq!(evacuation_bounds(1100, 1600, 0, 100), (100, 300));
+        assert_eq!(evacuation_bounds(1150, 1600, 9000, 100), (900, 1100));
     }
 }

@@ -187,3 +187,16 @@ fn a_message_that_cannot_move_takes_no_other_one_with_it() {
     assert_eq!(read(bed.node(), "ledger"), ["before", "after"]);
     assert_eq!(bed.letter_bodies(), ["sent directly"]);
 }
+
+#[test]
+fn a_dead_letter_moves_only_once_while_something_else_pins_the_log() {
+    let bed = Bed::start(4);
+    let mut client = kafka::client::Client::of(bed.node());
+    client.create("transfers");
+    kafka::open_transaction(&mut client);
+    bed.send("jobs", "poison");
+    bed.give_up("jobs", 1);
+    bed.fill("clicks", 168);
+    assert_eq!(Vec::from_iter(bed.letters().iter().map(|letter| letter.offset)), [1]);
+    assert_eq!(read(bed.node(), "ledger"), ["before"]);
+}

@@ -46,11 +46,11 @@ pub struct QueuePart {
 }
 
 impl BrokerState {
-    /// The queues that need the log below `horizon`, which is at or after the planned `cut`. `None` if they hold more
-    /// than `bytes_max` there.
+    /// The queues that need the log below `horizon`, which is at or after the cut for each kind of queue. `None` if
+    /// they hold more than `bytes_max` there.
     pub fn occupants(
         &self,
-        cut: PhysicalOffset,
+        cut: impl Fn(Mobility) -> PhysicalOffset,
         horizon: PhysicalOffset,
         bytes_max: u64,
     ) -> Option<Vec<Occupant>> {
@@ -58,7 +58,9 @@ impl BrokerState {
         for topic in self.topics_with_messages() {
             let Some(mobility) = self.mobility(topic) else { continue };
             for (queue, _) in self.queues_with_messages(topic) {
-                let Some(occupant) = self.occupant(topic, queue, mobility, cut, horizon) else { continue };
+                let Some(occupant) = self.occupant(topic, queue, mobility, cut(mobility), horizon) else {
+                    continue;
+                };
                 total += occupant.bytes;
                 if total > bytes_max {
                     return None;

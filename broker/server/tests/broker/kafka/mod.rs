@@ -30,6 +30,7 @@ use ledgermq_broker::config::GroupEntry;
 use serde_json::Value;
 
 use self::client::Client;
+pub use self::transactions::open_transaction;
 use crate::support::{Cluster, Node, eventually, free_ports};
 
 pub const ADMINISTRATOR: (&str, &str) = ("admin", "change-me");

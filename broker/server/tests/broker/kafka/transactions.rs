@@ -136,6 +136,13 @@ impl Teller {
     }
 }
 
+/// Leaves a record of an open transaction in the first partition of `transfers`.
+pub fn open_transaction(client: &mut Client) {
+    let teller = Teller::init(client, 600_000).expect("a producer id");
+    assert_eq!(teller.add(client, &[0]), ErrorCode::NONE);
+    assert_eq!(teller.write(client, 0, 0, "open"), ErrorCode::NONE);
+}
+
 /// The last stable offset and the values of both partitions, which must be equal.
 #[track_caller]
 fn committed(client: &mut Client) -> (i64, String) {
