@@ -226,18 +226,16 @@ impl LocalGroups for Executor {
     ) -> Result<GroupResponse, NotExecuted> {
         let hosted = &self.group(group).ok_or(NotExecuted::NotHosted)?;
         let began = Instant::now();
-        let executed = || async {
-            self.guard.permit_execution(context, request).await?;
-            execute(hosted, &self.guard, context, request).await
-        };
+        let guard = &self.guard;
         let executed = if request.is_long_poll() {
+            let poll = || dispatch_poll(hosted, guard, context, request);
             tokio::select! {
                 biased;
-                executed = Box::pin(executed()) => executed,
+                executed = Box::pin(execute(hosted, guard, context, request, poll)) => executed,
                 refused = self.guard.withdrawn(context, request) => Err(refused.into()),
             }
         } else {
-            executed().await
+            execute(hosted, guard, context, request, || dispatch(hosted, guard, context, request)).await
         };
         let result = hosted.check_undamaged().and_then(|()| executed.or_else(Ended::into_response));
         let outcome = match (&result, record_batches::packed_rejection(request, &result)) {
@@ -253,12 +251,14 @@ impl LocalGroups for Executor {
     }
 }
 
-async fn execute(
+async fn execute<F: Future<Output = Result<GroupResponse, Ended>>>(
     hosted: &Arc<HostedGroup>,
     guard: &Guard,
     context: &CallContext,
     request: &GroupRequest,
+    first_attempt: impl FnOnce() -> F,
 ) -> Result<GroupResponse, Ended> {
+    guard.permit_execution(context, request).await?;
     hosted.leader_ready(context).await?;
     let is_read = is_read_only(request);
     if is_read {
@@ -272,13 +272,7 @@ async fn execute(
         let step = Box::pin(carry_out(hosted, guard, context, request));
         return Box::pin(directory::steps::execute(hosted, fence, step)).await;
     }
-    let answer = match request {
-        GroupRequest::Send(send) => produce::send(hosted, context, send).await,
-        // Boxed: otherwise every send would allocate and copy the room of the largest request.
-        GroupRequest::Ack(ack) => Box::pin(acknowledge::ack(hosted, ack)).await,
-        GroupRequest::EndTransaction(end) => Box::pin(transaction::end(hosted, end)).await,
-        _ => Box::pin(carry_out(hosted, guard, context, request)).await,
-    };
+    let answer = first_attempt().await;
     match answer {
         // What a request names may have been made by a leader that this one has not heard of yet. One that
         // still leads has applied it after the barrier, and a refused request changed nothing.
@@ -287,6 +281,37 @@ async fn execute(
             Box::pin(carry_out(hosted, guard, context, request)).await
         }
         answer => answer,
+    }
+}
+
+async fn dispatch(
+    hosted: &Arc<HostedGroup>,
+    guard: &Guard,
+    context: &CallContext,
+    request: &GroupRequest,
+) -> Result<GroupResponse, Ended> {
+    match request {
+        GroupRequest::Send(send) => produce::send(hosted, context, send).await,
+        // Boxed: otherwise every send would allocate and copy the room of the largest request.
+        GroupRequest::Ack(ack) => Box::pin(acknowledge::ack(hosted, ack)).await,
+        GroupRequest::EndTransaction(end) => Box::pin(transaction::end(hosted, end)).await,
+        _ => Box::pin(carry_out(hosted, guard, context, request)).await,
+    }
+}
+
+/// Unlike [`dispatch`], it reserves no room for a send.
+async fn dispatch_poll(
+    hosted: &Arc<HostedGroup>,
+    guard: &Guard,
+    context: &CallContext,
+    request: &GroupRequest,
+) -> Result<GroupResponse, Ended> {
+    match request {
+        GroupRequest::Receive(receive) => {
+            audit_log::check_request(hosted, request)?;
+            Box::pin(receive::receive(hosted, context, receive)).await
+        }
+        _ => Box::pin(carry_out(hosted, guard, context, request)).await,
     }
 }
 

@@ -121,8 +121,8 @@ pub async fn send(
         return Ok(response);
     }
     let copies = resends::as_copies(hosted, &send.messages, |_| Some(topic.id))?;
-    let copies = copies.map(|messages| SendRequest { messages, ..send.clone() });
-    let send = copies.as_ref().unwrap_or(send);
+    let copies = copies.map(|messages| Box::new(SendRequest { messages, ..send.clone() }));
+    let send = copies.as_deref().unwrap_or(send);
     // A producer that chooses its queue knows nothing of generations.
     let served = topic
         .placement
@@ -236,7 +236,7 @@ pub async fn store_batch(
         handover::before_batch(hosted, asked.generation, &sent).await?;
     }
     if let Some(answer) = answered_before(hosted, &sent, true)? {
-        return confirmed(hosted, &sent, answer).await;
+        return Box::pin(confirmed(hosted, &sent, answer)).await;
     }
     let now = hosted.now();
     let records =

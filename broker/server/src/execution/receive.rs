@@ -232,7 +232,7 @@ impl<'a> Poll<'a> {
                 }
                 _ if poll.is_over() => break,
                 Look::Paused => {
-                    poll.wait_for(ends, hosted.deliveries.opened()).await?;
+                    Box::pin(poll.wait_for(ends, hosted.deliveries.opened())).await?;
                     poll.check_again_now();
                     continue;
                 }

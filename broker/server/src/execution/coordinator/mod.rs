@@ -60,7 +60,9 @@ pub async fn execute(
         CoordinatorRequest::Watch(watch) => generations::watch(hosted, context, watch).await,
         CoordinatorRequest::Lock(queues) => locks::lock(hosted, queues).await,
         CoordinatorRequest::Unlock(queues) => locks::unlock(hosted, queues).await,
-        CoordinatorRequest::DeliveriesArrived(epochs) => renewal::renew_reported(hosted, epochs).await,
+        CoordinatorRequest::DeliveriesArrived(epochs) => {
+            Box::pin(renewal::renew_reported(hosted, epochs)).await
+        }
     }
 }
 

@@ -174,7 +174,7 @@ pub(super) async fn repeats_deleted_batch(
         return Ok(false);
     };
     // The response needed no entry, and a deposed leader has not heard of a later purge.
-    barrier(hosted).await?;
+    Box::pin(barrier(hosted)).await?;
     let first = hosted.state.batch_stored_before(topic, packing::identity(messages));
     Ok(is_gone(hosted, topic, (queue, offset), first.map_or(hosted.now(), |first| first.stored_at)))
 }
@@ -188,7 +188,7 @@ pub(in crate::execution) async fn reject_deleted_batches(
     let GroupResponse::Records(RecordResponse::Appended(results)) = response else { return Ok(()) };
     for (batch, result) in batches.iter().zip(results).filter(|(batch, _)| batch.packed.is_some()) {
         let Some(first) = result.as_ref().ok().copied().filter(|first| first.is_repeat) else { continue };
-        barrier(hosted).await?;
+        Box::pin(barrier(hosted)).await?;
         let topic = hosted.state.topic(batch.topic.as_str());
         if topic.is_none_or(|topic| is_gone(hosted, topic.id, (first.queue, first.offset), first.stored_at)) {
             let why =
