@@ -64,12 +64,21 @@ async fn the_first_event_outlasts_activity_the_size_limit_a_failover_and_a_resto
     make_changes(&client, changes).await?;
 
     // The segment with the first event goes, although the audit log has not expired.
-    for _ in 0..5 * SEGMENT_BYTES / (1 << 20) {
+    for _ in 0..(5 * SEGMENT_BYTES + SEGMENT_BYTES / 2) / (1 << 20) {
         client.producer().send(Message::new("bulk", vec![7; 1 << 20])).await?;
     }
     eventually(async || {
         let shown = client.admin().show_retention(ShowRetentionRequest::default()).await?;
         ensure!(!first_segment.exists(), "{shown:?}");
+        Ok(())
+    })
+    .await?;
+
+    // A backup fails if its log is released meanwhile, so every finished segment goes first.
+    old.admin(&["topic", "purge", "bulk", "--yes"])?;
+    let last_finished = format!("{:020}.log", 4 * SEGMENT_BYTES);
+    eventually(async || {
+        ensure!((1..=3).all(|id| !old.cluster.log_dir(Broker(id), 1).join(&last_finished).exists()));
         Ok(())
     })
     .await?;
