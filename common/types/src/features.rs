@@ -3,8 +3,7 @@
 //! A rolling upgrade has old and new releases in one group, so the group has a *feature level*, a number
 //! in its log, and every new command, record, field with a meaning in apply, and frame between replicas
 //! hangs on one. **To put something new behind a level:** name it below with a level that is not released.
-//! Level 4 is released, so the next new feature opens level 5: it raises [`FeatureLevel::NEWEST`], adds a row to the
-//! table, and is named as `pub const THING: FeatureLevel = FeatureLevel::new(5);`. A command names its feature in the
+//! Level 5 is open: write `pub const THING: FeatureLevel = FeatureLevel::new(5);`. A command names its feature in the
 //! list in `broker/state/src/command/mod.rs`; `propose` and apply both reject it below that level. For anything
 //! else, check `level >= features::THING` wherever it
 //! would come into being: `state.feature_level()` before a leader proposes, `applied.feature_level()` in
@@ -19,6 +18,7 @@
 //! | 2 | commit 73eac03 and later |
 //! | 3 | commit 13f8ec9 and later |
 //! | 4 | commit df06a8f and later |
+//! | 5 | not released yet |
 //!
 //! A level rises by a command of the log, never falls, and rises only to what every member said it knows.
 //! Who proposes that, and when: `broker/server/src/admin/upgrade.rs`.
@@ -130,6 +130,12 @@ pub const COMPACTION: FeatureLevel = FeatureLevel::new(3);
 /// Compacted and long-retained messages move to each replica's kept files (`broker/state/src/applied/seals.rs`).
 pub const KEPT_FILES: FeatureLevel = FeatureLevel::new(4);
 
+/// Whatever pins a nearly dead segment moves to kept files, at its offset (`broker/state/src/relocation`).
+pub const MOVED_PINS: FeatureLevel = FeatureLevel::new(5);
+
+/// The state records how messages ended, and a skip ends exactly the messages that it names.
+pub const MESSAGE_ENDS: FeatureLevel = FeatureLevel::new(5);
+
 /// The file of a released segment may become the next segment (`raft-store/src/segment/reuse.rs`).
 pub const SEGMENT_REUSE: FeatureLevel = FeatureLevel::new(3);
 
@@ -195,7 +201,7 @@ impl FeatureLevel {
     /// What the first release knows, which says nothing about levels.
     pub const FIRST: Self = Self(0);
     /// What this release knows.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
 
     /// As it is in the log, and as nodes tell each other.
     pub const fn new(level: u32) -> Self {
