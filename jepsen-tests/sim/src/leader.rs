@@ -26,9 +26,7 @@ use bytes::Bytes;
 use ledgermq_broker::execution::roster::{self, Change, Members};
 use ledgermq_broker::execution::{
     Beside, EntryLimits, Executor, HostedGroup, Parts, Records, RetentionSettings, Settings,
-    TransactionSettings, Waiters, bury_exhausted, check_transactions, fire_timers, grow_topics,
-    index_subjects, keep_device_sessions, keep_retention, renew_leases, sweep_transactions,
-    watch_subscriptions,
+    TransactionSettings, Waiters,
 };
 use ledgermq_broker::metrics::Metrics;
 use ledgermq_common::clock::{Clock, SteppedClock};
@@ -48,6 +46,7 @@ use ledgermq_state::{BrokerState, Roster, RosterNode};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
+use crate::background::{self, Simulation};
 use crate::front::Response;
 use crate::names::group_name;
 use crate::network::SimStream;
@@ -109,23 +108,9 @@ impl Leader {
         hosted.begin();
         let executor = Arc::new(Executor::new(running.group.node(), vec![Arc::clone(&hosted)], metrics));
         let edge = Edge::new(executor.clone(), Arc::new(NothingKnown::default()), Arc::new(NoWay), clock);
-        let of = || Arc::downgrade(&hosted);
-        tokio::spawn(fire_timers(of()));
-        tokio::spawn(check_transactions(of()));
-        tokio::spawn(bury_exhausted(of()));
-        tokio::spawn(keep_retention(of()));
-        tokio::spawn(watch_subscriptions(of()));
-        tokio::spawn(renew_leases(of()));
-        if plan.has_devices {
-            tokio::spawn(index_subjects(of()));
-            tokio::spawn(keep_device_sessions(of(), edge.clone()));
-        }
-        if plan.has_transfers {
-            tokio::spawn(sweep_transactions(of(), edge.clone()));
-        }
-        tokio::spawn(grow_topics(of(), edge));
+        background::start(Simulation::OneGroup, &hosted, edge);
         if let Some(behind) = plan.level_rises_behind {
-            tokio::spawn(raise_feature_level(of(), behind));
+            tokio::spawn(raise_feature_level(Arc::downgrade(&hosted), behind));
         }
         Self { hosted, executor, oracle, disk, node, _stopping: stopping }
     }

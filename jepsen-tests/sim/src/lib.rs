@@ -22,6 +22,7 @@
 //! | `world` | runs a plan |
 //! | `node`, `front` | a broker and the port it serves clients on |
 //! | `leader` | the leader that ships, over the parts of a simulated node |
+//! | `background` | which of the broker's background tasks run |
 //! | `replacement` | an operator who removes nodes and adds them again |
 //! | `names` | topics and consumer groups |
 //! | `files` | the files of a state, and what happens to them |
@@ -33,6 +34,7 @@
 //! | `cluster` | several broker groups, with a crash after each step of each operation |
 
 mod audit;
+mod background;
 pub mod cluster;
 pub mod defect;
 mod files;

@@ -29,6 +29,7 @@
 //! | [`relocation`] | none: compacts queues, and moves those that pin old segments |
 //! | [`give_back`] | nobody's: what a consumer did not get |
 //! | [`records`], [`beside`] | nobody's: messages read out of the log, and where long work runs |
+//! | [`background`] | none: the list of background tasks, and their runner |
 //! | [`renewal`] | leases renewed by the server; [`clients`] says for whom, [`arrivals`] which |
 //!
 //! Everything a client observes goes through the log. What is read here without it (a topic's
@@ -41,6 +42,7 @@ mod append_room;
 mod arrivals;
 mod audit_log;
 mod auto_creation;
+pub mod background;
 mod beside;
 mod catalog;
 mod check_back;
@@ -112,32 +114,17 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use audit_log::keep_audit_log;
 pub use auto_creation::AutoCreation;
 pub use beside::Beside;
-pub use check_back::check_transactions;
-pub use coordinator::sweep_consumer_groups;
-pub use cuts::keep_cuts;
-pub use dead_letters::bury_exhausted;
 pub use directory::group_list;
-pub use directory::upkeep::keep_directory;
-pub use growth::grow_topics;
-pub use histories::follow_histories;
 pub use hosted_group::{Consumption, Ended, EntryLimits, HostedGroup, Parts, Settings, TransactionSettings};
 pub use inspect::History;
-pub use kafka::partition_groups::coordinate_partition_groups;
-pub use kafka::producers::sweep_transactions;
-pub use lite::sweep_lite;
-pub use mqtt::{index_subjects, keep_device_sessions};
 pub use naming::{consumer_group as describe_consumer_group, describe_view as describe_topic};
 pub use records::Records;
-pub use removal::leave_cluster;
 pub use renewal::renew_leases;
-pub use retention::{LastLook, RetentionSettings, keep_retention};
+pub use retention::{LastLook, RetentionSettings};
 pub use size_limit::snapshots_kept_max;
-pub use subscriptions::watch_subscriptions;
-pub use timers::fire_timers;
-pub use users::{FirstAdministrator, make_first_administrator};
+pub use users::FirstAdministrator;
 pub use waiters::{PollingFull, WaiterCount, Waiters};
 
 use crate::metrics::Metrics;

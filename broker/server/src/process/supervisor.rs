@@ -17,6 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use ledgermq_common::GroupName;
 use ledgermq_edge::Edge;
 use ledgermq_raft_store::PeerServer;
@@ -30,11 +31,8 @@ use super::groups::{self, Shared};
 use super::{FAULT_EXIT_STATUS, Node, announce, repair, restore, turned_true};
 use crate::admin;
 use crate::config::GroupEntry;
-use crate::execution::{
-    Executor, FirstAdministrator, HostedGroup, bury_exhausted, check_transactions, fire_timers, grow_topics,
-    keep_device_sessions, keep_retention, make_first_administrator, renew_leases, sweep_consumer_groups,
-    sweep_lite, watch_subscriptions,
-};
+use crate::execution::background::{Host, ProcessWork};
+use crate::execution::{Executor, FirstAdministrator, HostedGroup};
 
 const OPEN_RETRY: Duration = Duration::from_secs(5);
 const CLOSE_WITHIN: Duration = Duration::from_secs(30);
@@ -120,39 +118,17 @@ impl Supervisor {
     fn serve(&mut self, hosted: &Arc<HostedGroup>) -> JoinSet<()> {
         let Shared { data_dir, maps, peer_tls, closed, .. } = &*self.shared;
         let (config, weak) = (maps.config(), || Arc::downgrade(hosted));
-        let mut tasks = JoinSet::new();
         // Before the first request can reach the group.
-        if let Some(held) = restore::hold_until_replicated(data_dir, hosted, maps) {
-            tasks.spawn(held);
-        }
+        let restore_hold = restore::hold_until_replicated(data_dir, hosted, maps);
         maps.note_replica(hosted.id(), hosted.group().identity());
         // Before the first pass of retention.
         *hosted.log_held_from.lock() = self.shared.archive.is_some().then(Default::default);
         self.peers.add(hosted.group());
         self.executor.add(Arc::clone(hosted));
         closed.opened(&self.name);
-        tasks.spawn(admin::begin_at_newest_level(weak(), Arc::downgrade(&self.node)));
-        tasks.spawn(renew_leases(weak()));
-        tasks.spawn(check_transactions(weak()));
-        tasks.spawn(crate::execution::sweep_transactions(weak(), self.edge.clone()));
-        tasks.spawn(crate::execution::follow_histories(weak(), self.edge.clone()));
-        let cut_interval = Duration::from_millis(config.cluster.cut_interval_ms.into());
-        tasks.spawn(crate::execution::keep_cuts(weak(), self.edge.clone(), cut_interval));
-        tasks.spawn(crate::execution::keep_audit_log(weak(), self.edge.clone()));
-        tasks.spawn(bury_exhausted(weak()));
-        tasks.spawn(fire_timers(weak()));
-        tasks.spawn(keep_retention(weak()));
-        tasks.spawn(admin::keep_archive(Arc::clone(&self.node), Arc::clone(hosted), self.edge.clone()));
-        tasks.spawn(sweep_lite(weak()));
-        tasks.spawn(sweep_consumer_groups(weak()));
-        tasks.spawn(crate::execution::coordinate_partition_groups(weak(), self.edge.clone()));
-        tasks.spawn(watch_subscriptions(weak()));
-        tasks.spawn(grow_topics(weak(), self.edge.clone()));
-        tasks.spawn(crate::execution::leave_cluster(weak(), self.edge.clone()));
-        tasks.spawn(crate::execution::keep_directory(weak(), self.edge.clone()));
-        tasks.spawn(crate::execution::index_subjects(weak()));
-        tasks.spawn(keep_device_sessions(weak(), self.edge.clone()));
-        tasks.spawn(announce::announce(
+        let initial_level = admin::begin_at_newest_level(weak(), Arc::downgrade(&self.node));
+        let archiver = admin::keep_archive(Arc::clone(&self.node), Arc::clone(hosted), self.edge.clone());
+        let route_registration = announce::announce(
             weak(),
             Arc::clone(maps),
             config.topics.clone(),
@@ -160,11 +136,19 @@ impl Supervisor {
             peer_tls.clone(),
             Arc::clone(self.edge.guard()),
             self.leaving.clone(),
-        ));
-        if let Some(first) = self.first_administrator.take() {
-            tasks.spawn(make_first_administrator(weak(), first));
-        }
-        tasks
+        );
+        let host = Host {
+            edge: self.edge.clone(),
+            cut_interval: Duration::from_millis(config.cluster.cut_interval_ms.into()),
+            first_administrator: self.first_administrator.take(),
+            process: ProcessWork {
+                restore_hold: restore_hold.map(|work| work.boxed()),
+                initial_level: Some(initial_level.boxed()),
+                archiver: Some(archiver.boxed()),
+                route_registration: Some(route_registration.boxed()),
+            },
+        };
+        host.start(hosted, |_| true)
     }
 
     /// Returns when nothing in this process can write to the directories of the replica any more.

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use ledgermq_broker::execution::{
-    self, Beside, Executor, HostedGroup, Parts, Settings, Waiters, WakeLongPolls,
-};
+use ledgermq_broker::execution::{Beside, Executor, HostedGroup, Parts, Settings, Waiters, WakeLongPolls};
 use ledgermq_common::clock::Clock as _;
 use ledgermq_common::{GroupId, NodeId};
 use ledgermq_edge::Edge;
@@ -26,6 +24,7 @@ use turmoil::net::TcpListener;
 use super::topology::{Phase, SimTopology};
 use super::witness::{TrueClock, Witnessed};
 use super::{Cluster, GROUPS, TICK_MS, group_name};
+use crate::background::{self, Simulation};
 use crate::leader::settings;
 use crate::network::SimConnect;
 use crate::node::{CLUSTER, PEER_PORT, accept_all, peer_address};
@@ -123,11 +122,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             stopping: stopping.subscribe(),
         });
         hosted.begin();
-        let weak = || Arc::downgrade(&hosted);
-        tokio::spawn(execution::grow_topics(weak(), edge.clone()));
-        tokio::spawn(execution::keep_directory(weak(), edge.clone()));
-        tokio::spawn(execution::leave_cluster(weak(), edge.clone()));
-        tokio::spawn(execution::keep_cuts(weak(), edge.clone(), Duration::from_secs(1)));
+        background::start(Simulation::SeveralGroups, &hosted, edge.clone());
         executor.add(hosted);
     }
     let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
