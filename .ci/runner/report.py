@@ -2,6 +2,7 @@
 
 import re
 
+from . import tiers
 from .catalog import Test
 from .processes import Attempt
 from .schedule import Run
@@ -11,7 +12,6 @@ PAGE_LINES = 58
 COLUMNS = 600
 DETAILED_MAX = 5
 NAMED_MAX = 5
-SKIP_NOTICE = re.compile(r"^(?:left out|skipped|not run): (.*)", re.IGNORECASE | re.MULTILINE)
 MESSAGE_START = re.compile(r"thread '.*panicked at|Error: |error(\[E\d+\])?: |(FAIL|ERROR): ")
 BACKTRACE = re.compile(r"^[Ss]tack backtrace:\n( +(\d+:|at) .*\n)*", re.MULTILINE)
 NOISE = re.compile(r"note: .*RUST_BACKTRACE|running \d+ tests?$|test result: |failures:$|.* --- FAILED$|\s*$")
@@ -35,10 +35,11 @@ def shorten(lines: list[str], count: int) -> list[str]:
 
 
 def details(run: Run, test: Test, attempt: Attempt, count: int) -> list[str]:
+    limit_s = tiers.test_limit_s(run.tier, test)
     if attempt.status is not None:
         ending = f"exit status {attempt.status} after {attempt.seconds:.0f} s"
-    elif attempt.seconds >= run.tier.test_limit_s:
-        ending = f"killed at its deadline of {run.tier.test_limit_s:g} s"
+    elif attempt.seconds >= limit_s:
+        ending = f"killed at its deadline of {limit_s:g} s"
     else:
         ending = f"killed after {attempt.seconds:.0f} s"
     body = [
@@ -53,22 +54,28 @@ def details(run: Run, test: Test, attempt: Attempt, count: int) -> list[str]:
 def summary(run: Run) -> list[str]:
     ran = [(result.test, result.attempt) for result in run.results if result.attempt]
     failed = [(test, attempt) for test, attempt in ran if attempt.status != 0]
-    # These tests passed, but left something out for lack of a prerequisite.
-    notices = [
-        f"SKIPPED {test.id}: {notice[1]}"
-        for test, attempt in ran
-        if attempt.status == 0 and (notice := SKIP_NOTICE.search(attempt.output))
-    ]
+    skipped = [result for result in run.results if result.skip_reason is not None]
+    notices = [f"SKIPPED {result.test.id}: {result.skip_reason}" for result in skipped]
     not_run, passed = len(run.results) - len(ran), len(ran) - len(failed) - len(notices)
     detailed = failed[:DETAILED_MAX]
 
     end = shorten([f"FAILED {test.id}" for test, _ in failed[DETAILED_MAX:]], NAMED_MAX)
-    if run.stop.is_set():
-        cause = f"at its limit of {run.tier.run_limit_s:g} s" if run.seconds >= run.tier.run_limit_s else "by a signal"
-        end.append(f"The run was stopped {cause}; {not_run} tests did not start.")
-    if failed or not_run:
+    if unexpected := [result.test.id for result in skipped if not result.may_skip]:
+        end.append(
+            f"{len(unexpected)} SKIPPED tests fail their parts. Install what they lack, "
+            f"or name each, as in --allow-skip {unexpected[0]}"
+        )
+    if run.is_interrupted:
+        end.append(f"The run was stopped by a signal; {not_run} tests did not start.")
+    elif late := [part.name for part in run.parts if part.stop.is_set()]:
+        limit = f"stopped at its limit of {run.tier.run_limit_s:g} s"
+        end.append(f"Each of these parts was {limit}: {', '.join(late)}; {not_run} tests did not start.")
+    if not run.passed:
         end.append(f"Run what has not passed: {run.tier.command} --seed {run.seed} --failed")
-    end.append(f"{run.seconds:.0f} s, seed {run.seed}, logs in {run.logs}")
+    if len(run.parts) > 1:
+        times = (f"{part.name} {part.seconds:.0f} s{'' if part.passed else ' FAILED'}" for part in run.parts)
+        end.append(f"Parts: {', '.join(times)}")
+    end.append(f"{sum(part.seconds for part in run.parts):.0f} s, seed {run.seed}, logs in {run.logs}")
     end.append(f"{passed} passed, {len(failed)} failed, {len(notices) + not_run} skipped")
     share = (PAGE_LINES - len(end)) // max(len(detailed), 1)
     return [*notices, *(line for failure in detailed for line in details(run, *failure, share)), *end]

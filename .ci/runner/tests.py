@@ -9,7 +9,7 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from . import catalog, report, tiers
+from . import catalog, cli, report, tiers
 from .history import History
 from .schedule import Run
 
@@ -24,10 +24,10 @@ class RunnerTest(unittest.TestCase):
         source = Path(__file__).with_name("fixture.rs")
         subprocess.run(["rustc", "--edition=2024", "--test", source, "-o", cls.executable], check=True)
 
-    def execute(self, *names, cwd=None, **limits):
+    def execute(self, *names, cwd=None, allowed_skips=(), **limits):
         cwd = cwd or Path(tempfile.mkdtemp(dir=self.directory))
         tests = {test.name: test for test in catalog.tests_of("fixture", self.executable, cwd)}
-        run = Run([tests[name] for name in names], replace(tiers.GATE, **limits), 7, cwd)
+        run = Run([tests[name] for name in names], replace(tiers.GATE, **limits), 7, cwd, allowed_skips)
         with redirect_stdout(io.StringIO()):
             run.execute()
         return run, "\n".join(report.summary(run))
@@ -72,6 +72,22 @@ class RunnerTest(unittest.TestCase):
         self.assertIn("SKIPPED fixture::lacks_a_tool: jq is not installed", page)
         self.assertIn("0 passed, 0 failed, 1 skipped", page)
 
+    def test_a_skipped_test_fails_unless_it_is_named(self) -> None:
+        for allowed, passes in ([], False), (["fixture::passes"], False), (["fixture::lacks_a_tool"], True):
+            run, page = self.execute("passes", "lacks_a_tool", allowed_skips=allowed)
+            self.assertEqual(run.passed, passes)
+            self.assertEqual("--allow-skip fixture::lacks_a_tool" in page, not passes)
+        self.assertFalse(self.execute("panics", allowed_skips=["fixture"])[0].passed)
+
+    def test_a_part_that_reaches_its_limit_does_not_stop_the_next(self) -> None:
+        tests = {test.name: test for test in catalog.tests_of("fixture", self.executable, self.directory)}
+        selected = [tests["hangs"], replace(tests["passes"], program="jepsen-tests/soak")]
+        run = Run(selected, replace(tiers.FULL, run_limit_s=3), 7, self.directory)
+        with redirect_stdout(io.StringIO()):
+            run.execute()
+        self.assertEqual([(part.name, part.passed) for part in run.parts], [("gate", False), ("soak", True)])
+        self.assertRegex("\n".join(report.summary(run)), r"Parts: gate \d+ s FAILED, soak \d+ s\n")
+
     def test_a_failure_is_remembered_until_the_test_passes(self):
         history = History(self.directory)
         history.record(self.execute("fails_at_first", cwd=self.directory)[0], [])
@@ -83,3 +99,32 @@ class RunnerTest(unittest.TestCase):
     def test_a_new_program_is_in_the_gate(self):
         for program, expected in ("jepsen-tests/chaos", False), ("jepsen-tests/chaos_new", True):
             self.assertEqual(tiers.in_gate(catalog.Test(program, "test", [], self.directory)), expected)
+
+
+class PartsTest(unittest.TestCase):
+    def setUp(self) -> None:
+        """One test for each name in tiers.py, and a new program."""
+        names = [*(name for names in tiers.PART_NAMES.values() for name in names), *tiers.OTHER_NAMES, "new"]
+        ids = sorted({f"{name.replace('*', 'x')}::test" for name in names})
+        self.tests = tiers.with_variants([catalog.Test(*id.split("::", 1), [], Path()) for id in ids])
+
+    def select(self, *words: str) -> list[str]:
+        return sorted(test.id for test in cli.select(self.tests, cli.parse_arguments(list(words)), History(Path())))
+
+    def test_every_test_is_in_exactly_one_part(self) -> None:
+        parts = [self.select("--part", part) for part in tiers.PARTS]
+        self.assertEqual(sorted(id for part in parts for id in part), sorted(test.id for test in self.tests))
+        self.assertEqual(self.select("--all"), sorted(test.id for test in self.tests))
+        self.assertEqual(self.select(), self.select("--part", "gate"))
+        self.assertEqual(self.select("--part", "soak"), ["jepsen-tests/soak::test"])
+
+    def test_a_name_without_a_test_in_its_part_is_reported(self) -> None:
+        self.assertEqual(tiers.stale_names(self.tests), [])
+        # The remaining tests of that program are in the part `mixed`.
+        tests = [test for test in self.tests if test.id != "jepsen-tests/chaos::test"]
+        self.assertEqual(tiers.stale_names(tests), ["jepsen-tests/chaos"])
+
+    def test_a_name_that_selects_nothing_is_rejected(self) -> None:
+        for words in ["--allow-skip", "missing"], ["--part", "soak", "jepsen-tests/chaos"]:
+            with self.assertRaisesRegex(SystemExit, words[-1]):
+                self.select(*words)
