@@ -1,13 +1,13 @@
-//! The external scaler, called by a client that is generated from KEDA's own `.proto` file.
+//! The external scaler, called through KEDA's own Go client package (`jepsen-tests/keda`).
 
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use ledgermq_client::{Client, ClientOptions, ConsumerOptions, Message};
 use ledgermq_jepsen_tests::bed::Bed;
+use ledgermq_jepsen_tests::installation;
 use ledgermq_jepsen_tests::kill::kill_leader;
 use ledgermq_jepsen_tests::users::{administrator, application, make_application};
-use ledgermq_jepsen_tests::{installation, python};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -62,17 +62,9 @@ impl Keda {
 
 #[tokio::test]
 async fn keda_sees_the_lag_rise_and_fall_across_a_leader_kill() -> Result<()> {
-    let Some(interpreter) =
-        python::interpreter()?.filter(|_| !installation::lacks("python/keda.py", &["go"]))
-    else {
-        return Ok(());
-    };
-    let mut process = Command::new(interpreter)
-        .arg(python::programs().join("keda.py"))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
+    let Some(program) = installation::go("keda", &["main.go"])? else { return Ok(()) };
+    let mut process =
+        Command::new(program).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let output = BufReader::new(process.stdout.take().context("piped")?).lines();
     let mut bed = Bed::make(|plan| {
         (plan.groups, plan.nameservers, plan.auto_create_topics) = (2, 1, false);
