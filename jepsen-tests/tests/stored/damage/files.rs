@@ -1,5 +1,6 @@
 //! The kinds of files in a data directory, and how one of them is damaged.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -20,6 +21,9 @@ pub enum Expected {
 
 use Expected::{Exempt, PartlyUnread, RefusedStart, Reported};
 
+const SUPERBLOCK: &str = "groups/N/log/superblock";
+const SUPERBLOCK_SLOT_BYTES: usize = 4096;
+
 /// Paths in the data directory. `N` stands for a number, and a final `*` for any rest.
 pub const KINDS: &[(&str, Expected)] = &[
     ("identity", RefusedStart),
@@ -28,7 +32,7 @@ pub const KINDS: &[(&str, Expected)] = &[
     ("rosters", Reported),
     ("groups/N/log/N.log", Reported),
     ("groups/N/log/N.points", Reported),
-    ("groups/N/log/superblock", Reported),
+    (SUPERBLOCK, Reported),
     ("groups/N/log/kept/manifest", Reported),
     ("groups/N/log/kept/*", Reported),
     ("groups/N/log/group-identity", Reported),
@@ -84,12 +88,25 @@ pub fn assert_all_known(data_dir: &Path) {
     assert!(unknown.is_empty(), "add a row to KINDS for each of {unknown:?}");
 }
 
-#[derive(Debug)]
+/// The bytes that the broker overwrites together. A new slot of the superblock can have the damaged value in the same
+/// place, as part of another counter or checksum. Other files are only appended to, or replaced.
+fn overwritten_bytes(kind: &str) -> usize {
+    if kind == SUPERBLOCK { SUPERBLOCK_SLOT_BYTES } else { 1 }
+}
+
 pub struct FlippedBit {
     file: File,
     at: u64,
     intact: u8,
     damaged: u8,
+    /// The damaged byte with those that are overwritten together with it.
+    block: Vec<u8>,
+}
+
+impl fmt::Debug for FlippedBit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "byte {} of {:?} from {:#04x} to {:#04x}", self.at, self.file, self.intact, self.damaged)
+    }
 }
 
 impl FlippedBit {
@@ -117,19 +134,37 @@ impl FlippedBit {
         let (path, at, intact) = candidates[(random / 8) as usize % candidates.len()];
         let (file, damaged) =
             (File::options().read(true).write(true).open(path)?, intact ^ (1 << (random % 8)));
+        let mut block = vec![0; overwritten_bytes(kind)];
+        let within = at % block.len() as u64;
+        file.read_exact_at(&mut block, at - within)?;
+        block[within as usize] = damaged;
         file.write_all_at(&[damaged], at)?;
         file.sync_data()?;
-        Ok(Self { file, at, intact, damaged })
+        Ok(Self { file, at, intact, damaged, block })
     }
 
     pub fn is_on_disk(&self) -> bool {
-        let mut byte = [0];
+        let mut found = vec![0; self.block.len()];
         self.file.metadata().is_ok_and(|file| file.nlink() > 0)
-            && self.file.read_exact_at(&mut byte, self.at).is_ok()
-            && byte == [self.damaged]
+            && self.file.read_exact_at(&mut found, self.at - self.at % self.block.len() as u64).is_ok()
+            && found == self.block
     }
 
     pub fn undo(&self) -> Result<()> {
         Ok(self.file.write_all_at(&[self.intact], self.at)?)
     }
+}
+
+#[test]
+fn a_rewritten_slot_is_not_damaged_even_if_it_has_the_same_byte() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let log = directory.path().join("groups/1/log");
+    fs::create_dir_all(&log)?;
+    fs::write(log.join("superblock"), [1; 2 * SUPERBLOCK_SLOT_BYTES])?;
+    let bit = FlippedBit::new(directory.path(), SUPERBLOCK, 8 * 16 + 1)?;
+    bit.file.write_all_at(&[2; SUPERBLOCK_SLOT_BYTES], SUPERBLOCK_SLOT_BYTES as u64)?;
+    assert!(bit.is_on_disk(), "only the other slot was rewritten");
+    bit.file.write_all_at(&[bit.damaged; SUPERBLOCK_SLOT_BYTES], 0)?;
+    assert!(!bit.is_on_disk());
+    Ok(())
 }
