@@ -17,9 +17,11 @@ fn main() -> anyhow::Result<()> {
     node("node4", "remoting.js")?;
     node("console", "journeys.js")?;
     node("console", "sign_on.js")?;
+    node("frameworks/node", "spanning_sends.js")?;
     node("mqtt", "websocket.js")?;
     go("go", &["main.go", "push.go"])?;
     go("go4", &["main.go"])?;
+    go("keda", &["main.go"])?;
     jars("java", "5.0.4")?;
     jars("java", "5.2.0")?;
     jars("java4", "4.9.8")?;

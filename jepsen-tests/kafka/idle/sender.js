@@ -19,7 +19,7 @@ const producer = kafka.producer({
 await producer.connect();
 for await (const line of createInterface({ input: process.stdin })) {
   const sender = mode === "transactional" ? await producer.transaction() : producer;
-  // When a send goes to two brokers and one redirects it, KafkaJS can repeat the other part under new sequence numbers.
+  // When a send goes to two brokers and one request fails, KafkaJS can repeat the other part under new sequence numbers.
   for (const value of line.split(" ")) {
     await sender.send({ topic, messages: [mode === "keyless" ? { value } : { partition: Number(value) % 2, value }] });
   }

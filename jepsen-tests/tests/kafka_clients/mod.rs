@@ -2,8 +2,10 @@
 //! `kafka/README.md` describes the programs, the recordings and the documented differences.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use ledgermq_cluster::Member;
 use ledgermq_jepsen_tests::bed::Bed;
 use ledgermq_jepsen_tests::installation;
 use ledgermq_jepsen_tests::kill::kill_and_restart_leader;
@@ -89,5 +91,48 @@ async fn producers_that_were_forgotten_while_idle_continue_without_an_error() ->
         }
     }
     ensure!(check.wait().await?.success(), "{}", report.join("\n"));
+    bed.passed().await
+}
+
+/// After a redirect, KafkaJS would not send the moved part to a broker that has already responded.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kafkajs_loses_nothing_when_a_leader_moves_to_the_other_broker_of_its_sends() -> Result<()> {
+    send_across_a_leader_move(Member::Broker(2), Duration::ZERO).await
+}
+
+/// After a redirect, KafkaJS would repeat the part that still waits for its response under new sequence numbers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kafkajs_duplicates_nothing_when_a_leader_moves_to_a_third_broker() -> Result<()> {
+    // Longer than the backoff of KafkaJS.
+    send_across_a_leader_move(Member::Broker(3), Duration::from_millis(600)).await
+}
+
+/// Each send goes to brokers 1 and 2, and the first of them hands its broker group over.
+async fn send_across_a_leader_move(to: Member, delay_of_broker_2: Duration) -> Result<()> {
+    let Some(program) = installation::node("frameworks/node", "spanning_sends.js")? else { return Ok(()) };
+    let mut bed = Bed::stable(|plan| (plan.kafka, plan.groups) = (true, plan.groups.max(2))).await?;
+    for group in bed.cluster.status().await?.groups {
+        bed.cluster.transfer(&group.name, Member::Broker(if group.id == 1 { 1 } else { 2 })).await?;
+    }
+    let mut sender = Command::new("node")
+        .arg(program)
+        .args([bed.cluster.kafka_bootstrap()?, delay_of_broker_2.as_millis().to_string()])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .context("starting node")?;
+    let mut input = sender.stdin.take().context("the input is piped")?;
+    let mut lines = BufReader::new(sender.stdout.take().context("the output is piped")?).lines();
+    let mut report = Vec::new();
+    while let Some(line) = lines.next_line().await? {
+        if line == "half" {
+            bed.cluster.transfer("group-1", to).await?;
+            input.write_all(b"\n").await?;
+        } else {
+            report.push(line);
+        }
+    }
+    ensure!(sender.wait().await?.success(), "{}", report.join("\n"));
     bed.passed().await
 }

@@ -2,7 +2,11 @@
 //!
 //! Forwarding hides a new leader from the client until its next Metadata request, five minutes by default, and sends
 //! every byte over the network once more. So a connection whose requests have been forwarded for [`FORWARD_FOR`] gets
-//! NOT_LEADER_OR_FOLLOWER, but only for requests that every client retries safely: fetches and idempotent batches.
+//! NOT_LEADER_OR_FOLLOWER, but only for requests that the client retries safely: fetches and idempotent batches.
+//!
+//! The batches of KafkaJS are never redirected. It retries a send to several brokers by broker, not by partition. So it
+//! omits a partition that has moved to a broker which has responded, and repeats under new sequence numbers what
+//! another broker has not yet acknowledged.
 //!
 //! The error lasts for [`REDIRECT_FOR`], so that it covers all requests that the client has in flight, and then pauses,
 //! so that a client which cannot move still makes progress.

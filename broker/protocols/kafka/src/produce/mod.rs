@@ -226,6 +226,7 @@ impl Checker<'_> {
         let records = data.records.filter(|records| !records.is_empty());
         let records =
             records.ok_or_else(|| Rejection::new(ErrorCode::INVALID_RECORD, "the partition has no batch"))?;
+        let is_kafkajs = call.connection.signature.is_kafkajs(call.version, &records);
         let mut batch = Batch::parse(records)?;
         let header = *batch.header();
         let bytes_max = topic.config.number(&MAX_MESSAGE_BYTES).unwrap_or(MESSAGE_BYTES_DEFAULT);
@@ -244,7 +245,7 @@ impl Checker<'_> {
             let why = "a producer may not set the timestamp type LogAppendTime; it is a setting of the topic";
             return Err(Rejection::new(ErrorCode::INVALID_TIMESTAMP, why));
         }
-        if header.producer.id >= 0 && self.acks != 0 {
+        if header.producer.id >= 0 && self.acks != 0 && !is_kafkajs {
             self.redirected.check(call, partition.group).await?;
         }
         if self.acks == -1 {

@@ -58,7 +58,7 @@ impl Signature {
         self.is_of_another_client.fetch_or(version != Self::API_VERSIONS_VERSION, Ordering::Relaxed);
     }
 
-    fn is_kafkajs(&self, produce_version: i16, batch: &[u8]) -> bool {
+    pub fn is_kafkajs(&self, produce_version: i16, batch: &[u8]) -> bool {
         produce_version == Self::PRODUCE_VERSION
             && batch.get(Self::LEADER_EPOCH) == Some(&[0; 4])
             && !self.is_of_another_client.load(Ordering::Relaxed)
