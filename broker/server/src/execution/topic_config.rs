@@ -82,7 +82,10 @@ pub(super) async fn change(hosted: &HostedGroup, change: &wire::ChangeTopicConfi
     let topic = hosted.state.topic(&change.topic).ok_or_else(|| topic_not_found(&change.topic))?;
     let before = hosted.state.full_topic_config(topic.id);
     let (settings, changes) = plan(hosted, &topic, activated(hosted, change.settings.clone()))?;
-    if change.dry_run || (settings == topic.settings && before.with(changes.clone()) == before) {
+    if change.dry_run {
+        return Ok(check_queues_of_table(&topic, settings.queues, &before.with(changes))?);
+    }
+    if settings == topic.settings && before.with(changes.clone()) == before {
         return Ok(());
     }
     let command = Command::ConfigureTopic(ConfigureTopic { topic: topic.id, settings, changes });
@@ -161,6 +164,26 @@ fn plan(
         changes.extend([if count < queues { setting.to(count) } else { setting.to("") }]);
     }
     Ok((TopicSettings { message_type, queues, ..topic.settings }, changes))
+}
+
+/// A key of a compacted topic may be in any queue, and its last value stays there for ever. A change that is already
+/// recorded in the directory is not checked again, and neither is one that opens queues.
+fn check_queues_of_table(topic: &TopicView, queues: u32, after: &TopicConfig) -> Result<(), Refused> {
+    let closed = |config: &TopicConfig, queues: u32| {
+        let counts = [config.read_queues_of(queues), config.write_queues_of(queues)];
+        counts.map(|count| if config.is_compacted() { queues.saturating_sub(count) } else { 0 })
+    };
+    let mut counts = closed(after, queues).into_iter().zip(closed(&topic.config, topic.settings.queues));
+    if counts.all(|(after, before)| after <= before) {
+        return Ok(());
+    }
+    let (name, read, write) = (&topic.name, after.read_queues_of(queues), after.write_queues_of(queues));
+    let why = format!(
+        "read.queues is {read} and write.queues {write}; a compacted topic must use all of its queues, and {name} has \
+         {queues}, because a key may be in any of them. Set both counts to {queues}, or copy the keys to a new topic \
+         with fewer queues"
+    );
+    Err(Refused::new(Code::PreconditionFailed, why))
 }
 
 fn check_type_change(hosted: &HostedGroup, topic: &TopicView, wanted: MessageType) -> Result<(), Refused> {
