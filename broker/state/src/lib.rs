@@ -140,6 +140,7 @@ pub use applied::removal::Removal;
 pub use applied::timers::FIRED_PER_ENTRY_MAX;
 pub use applied::topic_config::KV_CONFIG_BYTES_MAX;
 pub use applied::transaction_conflicts::{ConflictListing, Resolution, TransactionConflict};
+pub use command::Addresses;
 pub use command::{
     AckEntry, AckMessages, AppendDelayed, Backoff, ChangeInvisible, Command, CommandError, CommitOffset,
     ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, DeadLetter, DeadLetterReason, DeadLetterRecord,
@@ -199,6 +200,7 @@ pub use heard::LockPlan;
 pub use kafka::{BrokerAssignment, FetchedOffset, MemberView, PartitionGroupView, TopicOffsets};
 pub use kept::KeptFiles;
 pub use kept::file::{KeptError, is_kept};
+pub use kept::origins::Origins;
 pub use kept::store::KeptStore;
 pub use key_index::SearchKey;
 pub use lite::{LitePlan, LiteReader, LiteReceive, LiteTopicView, TakenLite};

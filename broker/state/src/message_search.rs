@@ -1,6 +1,7 @@
 //! Finding records: by id or key, by the physical offset that a client names, and where one is in its queue.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;
@@ -8,8 +9,9 @@ use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 
 use super::applied::retention::stretch_of;
 use super::command::{BatchRecord, DeadLetterRecord, StoredMessage};
-use super::consume_queue::{InBatch, IndexEntry, Span};
-use super::kept::file::{UNREADABLE, is_kept};
+use super::consume_queue::{InBatch, IndexEntry, Span, SpanContent};
+use super::kept::file::{KeptError, UNREADABLE, is_kept};
+use super::kept::origins::Origins;
 use super::key_index::{KeyEntry, SearchKey, hash_in_batch, hash_of_block, hash_of_place, relocated};
 use super::machine::BrokerState;
 use super::names::TopicId;
@@ -72,11 +74,29 @@ pub enum RecordAt {
 }
 
 impl BrokerState {
+    /// Where the messages of a kept record were first stored; `None` for a record of the log.
+    pub fn kept_origins(&self, record: PhysicalOffset) -> Result<Option<Arc<Origins>>, KeptError> {
+        self.kept_store().filter(|_| is_kept(record)).map(|store| store.origins(record)).transpose()
+    }
+
+    /// Where this replica has the message whose address a client has learned.
+    pub fn current_address(&self, origin: PhysicalOffset) -> PhysicalOffset {
+        match self.kept_files().find_origin(origin) {
+            Ok(found) => found.unwrap_or(origin),
+            Err(_) if origin >= self.retention_view().released_below => origin,
+            Err(_) => UNREADABLE,
+        }
+    }
+
     /// What lies at a physical offset that a client named; `record` is what the log has there, as long as its
     /// first four bytes say, or the record that [`Self::batch_at`] names. `None`: no record begins there, whatever the bytes look like, or it is gone.
     pub fn record_at(&self, physical: PhysicalOffset, record: &Bytes) -> Option<RecordAt> {
         if is_kept(physical) {
-            let ((topic, queue), _) = self.kept_files().span_at(physical).ok()??;
+            let ((topic, queue), span) = self.kept_files().span_at(physical).ok()??;
+            if span.content == SpanContent::Single && DeadLetterRecord::is_one(record) {
+                let reference = DeadLetterRecord::decode_at(physical, record).ok()?;
+                return Some(RecordAt::Reference { topic, reference });
+            }
             let (queue, place) = (QueueId(queue), self.place_by_position(topic, QueueId(queue), physical)?);
             return Some(RecordAt::Message { topic, queue, place: Some(place), tag_code: place.1.tag_code });
         }
@@ -273,21 +293,21 @@ impl BrokerState {
         queue: QueueId,
         physical: PhysicalOffset,
     ) -> Option<(QueueOffset, IndexEntry)> {
-        if is_kept(physical) {
-            let (_, span) = self.kept_files().span_at(physical).ok()??;
-            return self.visible_in(topic, queue, span, physical);
-        }
         self.place_in_log(topic, queue, physical)
             .filter(|(offset, _)| self.locate(topic, queue, *offset).is_some())
     }
 
-    /// Where a message of the log is in such a queue, whatever its [visibility](Self::visibility).
+    /// Where a message is in such a queue, whatever its [visibility](Self::visibility).
     pub fn place_in_log(
         &self,
         topic: TopicId,
         queue: QueueId,
         physical: PhysicalOffset,
     ) -> Option<(QueueOffset, IndexEntry)> {
+        if is_kept(physical) {
+            let (of, span) = self.kept_files().span_at(physical).ok()??;
+            return message_in(span, physical).filter(|_| of == (topic, queue.get()));
+        }
         let parts = self.applied_state().parts(topic, queue);
         parts.into_iter().find_map(|part| {
             let offset = self.bisect(topic, queue, part.from..part.to, |span| is_before(span, physical));

@@ -5,7 +5,7 @@ use ledgermq_common::message::MessageProperties;
 use ledgermq_common::{GroupId, QueueId, QueueOffset};
 use ledgermq_records::{Batch, Codec, OpenBatch, Origin, Record};
 
-use crate::command::{BatchRecord, MessageRecordError, StoredMessage, tag_code};
+use crate::command::{Addresses, BatchRecord, MessageRecordError, StoredMessage, tag_code};
 use crate::key_index::SearchKey;
 use crate::names::{BodyEncoding, MessageType, OrderKey, TopicId};
 
@@ -92,6 +92,7 @@ impl OpenedBatch {
             properties,
             body: parts.body,
             dead_letter: None,
+            addresses: Addresses::default(),
         })
     }
 

@@ -21,7 +21,7 @@ pub(super) fn add_system_fields(hosted: &HostedGroup, stored: &mut StoredMessage
     let (levels, user) = (&hosted.settings.delay_levels, &mut stored.properties.user);
     let level = match &stored.dead_letter {
         Some(reference) => {
-            set_system_property(user, ORIGIN_OFFSET, reference.message().address().to_string());
+            set_system_property(user, ORIGIN_OFFSET, stored.addresses.message.to_string());
             // The reference does not record its level, but a timer never fires early.
             let waited = levels.longest_within(visible_at.saturating_ms_since(reference.at));
             Some(waited.filter(|_| reference.reason == DeadLetterReason::SentBack).unwrap_or(0))
@@ -63,7 +63,7 @@ pub fn delivered(stored: StoredMessage, delivery: Delivery<'_>) -> Delivered {
             ..Message::new(delivery.topic.clone(), stored.id, stored.body)
         },
         offset: delivery.offset,
-        physical: None,
+        physical: Some(stored.addresses.entry),
         stored_at: delivery.stored_at,
         store_host: delivery.store_host.to_owned(),
         attempt: delivery.attempt,

@@ -3,7 +3,8 @@
 //!
 //! | A message below the cut | Result |
 //! |---|---|
-//! | of an ordinary topic | its queue is sealed, whatever its retention |
+//! | any, from feature level 5 on | its queue is sealed, whatever its retention. The other rows describe level 4 |
+//! | of an ordinary topic | its queue is sealed |
 //! | a dead letter | it is appended to its queue again with a copy of its message, and its old offset expires |
 //! | a dead letter that was redriven, or whose retention has passed since it became one | it expires |
 //! | of a lite topic or a retry topic | it cannot move, and is left to the size limit |
@@ -16,7 +17,7 @@
 //! | leadership changes | the next leader skips the marked offsets, and lets them expire |
 //! | the dead letter is redriven meanwhile | apply finds it marked, and appends nothing |
 //! | a dead letter cannot be read | it stays, with the later ones and their segments; an error in the log in every pass |
-//! | an open Kafka transaction, a waiting retry or the archive pins the log | the limit is exceeded until that ends |
+//! | a waiting retry or the archive pins the log, or at level 4 an open Kafka transaction | the limit is exceeded until that ends |
 //! | the disk has no room for the copies | there is no plan, and the size limit deletes |
 
 use std::iter::successors;
@@ -33,11 +34,10 @@ use ledgermq_state::{
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::records::{copy_of, letter_at, message_bytes, read_record};
+use super::sealing::{kept_room_bytes, read_log};
 
 /// Of one queue in one pass.
 const LETTERS_MAX: u64 = 16_384;
-/// Dead letters from which the bytes of the others are estimated.
-const SAMPLES: u64 = 64;
 
 #[derive(Default)]
 pub(super) struct Evacuation {
@@ -112,12 +112,17 @@ fn plan_up_to(
                 unread.start = letters.end;
                 plan.letters.push(letters);
             }
+            (Mobility::References, Some(below)) => {
+                plan.sealed_bytes +=
+                    below.bytes + referenced_bytes(hosted, &occupant, unread.start..below.end);
+                ends.push((topic, queue, below.end));
+            }
             (Mobility::Sealable | Mobility::DeadLetters(_), Some(below)) => {
                 plan.sealed_bytes += below.bytes;
                 ends.push((topic, queue, below.end));
             }
         }
-        if matches!(mobility, Mobility::DeadLetters(_)) {
+        if matches!(mobility, Mobility::References | Mobility::DeadLetters(_)) {
             live += referenced_bytes(hosted, &occupant, unread);
         }
     }
@@ -130,11 +135,8 @@ fn plan_up_to(
 
 /// Kept files may take half of the disk's reserve, and copies half of that of the log.
 fn has_room(hosted: &HostedGroup, plan: &Evacuation) -> bool {
-    // An error must not be what deletes messages. Whoever writes the kept files reports it.
-    let free = hosted.state.kept_free_bytes().unwrap_or(u64::MAX);
-    let for_files = free.saturating_sub(hosted.settings.retention.disk_free_min_bytes / 2);
     let for_copies = hosted.group.room_bytes().saturating_sub(hosted.log_room_min_bytes() / 2);
-    let fits = plan.sealed_bytes <= for_files && plan.copied_bytes <= for_copies;
+    let fits = plan.sealed_bytes <= kept_room_bytes(hosted) && plan.copied_bytes <= for_copies;
     if !fits {
         tracing::warn!(
             group = %hosted.name(),
@@ -152,14 +154,8 @@ fn has_reference(hosted: &HostedGroup, of: &Occupant, end: u64) -> bool {
     entries.flatten().any(|entry| !matches!(letter_at(hosted, entry), Ok(None)))
 }
 
-/// Estimates the bytes of the messages that the dead letters at these offsets refer to.
 fn referenced_bytes(hosted: &HostedGroup, of: &Occupant, offsets: Range<u64>) -> u64 {
-    let step = (offsets.end.saturating_sub(offsets.start) / SAMPLES).max(1);
-    let bytes_at = |offset| {
-        let entry = hosted.state.locate(of.topic, of.queue, QueueOffset(offset))?;
-        Some(message_bytes(hosted, letter_at(hosted, entry).ok()??.message()) * step)
-    };
-    offsets.step_by(step as usize).filter_map(bytes_at).sum()
+    hosted.state.referenced_bytes(of.topic, of.queue, offsets, &|at, bytes| read_log(hosted, at, bytes))
 }
 
 /// Ends before the first one that cannot be read.

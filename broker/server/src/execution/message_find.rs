@@ -16,7 +16,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::request::wire::found::{self, HALF_TOPIC, PARKED_TOPIC};
-use ledgermq_edge::request::{Code, Delivered, Refused, topic_not_found};
+use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::find_messages::By;
 use ledgermq_state::{
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use super::delivery::{Delivery, delivered};
 use super::hosted_group::{Ended, HostedGroup};
 use super::message_query::{Located, has_key, holds_references, locate, messages_in, named_place};
-use super::records::read_record;
+use super::records::{arrival, read_record};
 use super::transaction::topic_name;
 
 const MESSAGES_MAX: u32 = 1_024;
@@ -76,7 +76,7 @@ pub(super) async fn find(
             search.scan(&search.topic(&request.topic)?, Some(tag_code(tag)), has_tag).await?
         }
         Some(By::PhysicalOffset(at)) => {
-            let located = locate(hosted, PhysicalOffset(*at))?;
+            let located = locate(hosted, hosted.state.current_address(PhysicalOffset(*at)))?;
             return Ok(read(hosted, located.iter().map(|located| search.match_of(located)))?);
         }
         Some(By::Position(position)) => {
@@ -95,7 +95,7 @@ pub(super) async fn find(
             return Err(Refused::new(Code::BadRequest, "specify a key, message id, tag or position").into());
         }
     };
-    matches.sort_by_key(|found| (found.entry.stored_at, found.entry.address()));
+    matches.sort_by_cached_key(|found| arrival(hosted, found.entry));
     let mut found = read(hosted, matches.into_iter().rev().take(search.max))?;
     found.messages.reverse();
     Ok(found)
@@ -126,8 +126,7 @@ fn read(
             lease: None,
             transaction: None,
         };
-        messages
-            .push(found::write(Delivered { physical: Some(entry.address()), ..delivered(stored, delivery) }));
+        messages.push(found::write(delivered(stored, delivery)));
     }
     Ok(wire::FoundMessages { messages, omitted: 0, next_offset: None })
 }
@@ -249,7 +248,7 @@ impl Search<'_> {
                 end = from;
                 self.pause(topic).await?;
             }
-            matches.sort_by_key(|found| std::cmp::Reverse((found.entry.stored_at, found.entry.address())));
+            matches.sort_by_cached_key(|found| std::cmp::Reverse(arrival(self.hosted, found.entry)));
             matches.truncate(self.max);
         }
         Ok(matches)

@@ -212,7 +212,7 @@ fn look(
             continue;
         }
         bytes += stored.body.len() as u64;
-        let transaction = transaction::id_of_message(hosted, topic.id, &stored, entry);
+        let transaction = transaction::id_of_message(hosted, topic.id, &stored);
         let delivery = Delivery {
             topic: &request.topic,
             queue: request.queue,
@@ -223,7 +223,7 @@ fn look(
             lease: None,
             transaction,
         };
-        messages.push(Delivered { physical: Some(entry.address()), ..delivered(stored, delivery) });
+        messages.push(delivered(stored, delivery));
     }
     Ok((messages, read.next))
 }

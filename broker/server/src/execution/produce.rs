@@ -63,6 +63,7 @@ use ledgermq_state::{
 use super::append_room::Inside;
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use super::record_batches::append::send_packed;
+use super::records::origin_of;
 #[cfg(doc)]
 use super::{append_room, disk_room};
 use super::{lite, offsets, timers, transaction};
@@ -436,7 +437,7 @@ fn in_queue(hosted: &HostedGroup, sent: &Sent<'_>, at: StoredAt) -> Stored {
     let is_told = sent.message.queue.is_some() && sent.message.message_type == MessageType::Normal;
     let entry = is_told.then(|| hosted.state.locate(sent.target.topic.id, at.queue, at.offset)).flatten();
     let place = StoredAs::Queue { queue: Some(at.queue), offset: at.offset };
-    Stored { place, is_repeat: at.repeated, physical: entry.map(|entry| entry.address()) }
+    Stored { place, is_repeat: at.repeated, physical: entry.and_then(|entry| origin_of(hosted, entry).ok()) }
 }
 
 /// That of the topic, or of the messages where it takes several.

@@ -558,7 +558,7 @@ impl<'a> Poll<'a> {
         let handle = self.hosted.state.handle_of(self.consumer_group.id, self.topic.id, &lease, renewal);
         // Of a lite topic: the queue of the parent by which it was placed.
         let queue = if self.is_lite { stored.queue } else { lease.queue };
-        let transaction = transaction::id_of_message(self.hosted, self.topic.id, &stored, entry);
+        let transaction = transaction::id_of_message(self.hosted, self.topic.id, &stored);
         let message = delivered(
             stored,
             Delivery {
@@ -572,7 +572,7 @@ impl<'a> Poll<'a> {
                 transaction,
             },
         );
-        Delivered { physical: self.request.options.with_details.then_some(entry.address()), ..message }
+        Delivered { physical: message.physical.filter(|_| self.request.options.with_details), ..message }
     }
 }
 

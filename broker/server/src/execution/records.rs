@@ -3,6 +3,9 @@
 //! A part of its own ([`Parts`](super::Parts)): a simulation purges its logs however much of them is referred
 //! to, so that replicas fall behind what is kept, and still has its messages read.
 //!
+//! Callers name a message by its queue and offset, and get the [`Addresses`] at which it was first stored. Only this
+//! module knows whether its bytes are in the log or in a kept file.
+//!
 //! Every read of a message goes through this module, so that none is skipped silently:
 //!
 //! | Outcome | Result |
@@ -15,14 +18,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use ledgermq_common::PhysicalOffset;
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::COMMAND_BYTES_MAX;
+use ledgermq_common::{LogIndex, PhysicalOffset};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_raft_store::store::ReadError;
 use ledgermq_raft_store::{Group, StateMachine as _};
 use ledgermq_state::{
-    Answer, BatchRecord, Command, CopyRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry, KeptError,
-    OpenedBatch, StoredMessage, is_kept,
+    Addresses, Answer, BatchRecord, Command, CopyRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry,
+    KeptError, OpenedBatch, Origins, StoredMessage, is_kept,
 };
 
 use super::delivery::add_system_fields;
@@ -53,32 +57,74 @@ pub(super) fn read_record(hosted: &HostedGroup, entry: IndexEntry) -> Result<Opt
 }
 
 fn read_stored(hosted: &HostedGroup, entry: IndexEntry) -> Result<Option<StoredMessage>, Refused> {
-    if let Some(InBatch { position, offset, .. }) = entry.in_batch {
-        let Some(batch) = open_batch(hosted, entry.physical, entry.record_bytes)? else { return Ok(None) };
-        let group = hosted.state.group_of_place(hosted.id, batch.topic, batch.queue, offset);
-        let stored = batch.message(position, group, offset, entry.stored_at);
-        return stored
-            .map(Some)
-            .ok_or_else(|| unreadable(hosted, entry.address(), &"its batch has too few messages"));
-    }
-    let Some(bytes) = read(hosted, entry.physical, entry.record_bytes)? else { return Ok(None) };
-    let decode = |at, bytes: &Bytes| {
-        let stored = StoredMessage::decode(bytes).map_err(|error| unreadable(hosted, at, &error));
-        stored.map(|stored| super::transaction::with_check_count(hosted, at, stored))
-    };
-    if !DeadLetterRecord::is_one(&bytes) {
-        return decode(entry.physical, &bytes).map(Some);
-    }
-    let letter =
-        DeadLetterRecord::decode(&bytes).map_err(|error| unreadable(hosted, entry.physical, &error))?;
-    let stored = match letter.in_batch {
-        Some(_) => read_stored(hosted, letter.message())?,
+    let stored = match entry.in_batch {
+        Some(InBatch { position, offset, .. }) => {
+            let Some(batch) = open_batch(hosted, entry.physical, entry.record_bytes)? else {
+                return Ok(None);
+            };
+            let group = hosted.state.group_of_place(hosted.id, batch.topic, batch.queue, offset);
+            let stored = batch.message(position, group, offset, entry.stored_at);
+            stored.ok_or_else(|| unreadable(hosted, entry.address(), &"its batch has too few messages"))?
+        }
         None => {
-            let bytes = read(hosted, letter.physical, letter.record_bytes)?;
-            bytes.map(|bytes| decode(letter.physical, &bytes)).transpose()?
+            let Some(bytes) = read(hosted, entry.physical, entry.record_bytes)? else { return Ok(None) };
+            if DeadLetterRecord::is_one(&bytes) {
+                return read_referenced(hosted, entry, &bytes);
+            }
+            let stored = StoredMessage::decode(&bytes);
+            let stored = stored.map_err(|error| unreadable(hosted, entry.physical, &error))?;
+            let kept = kept_origins(hosted, entry.physical)?;
+            let check = || {
+                kept.map_or_else(|| hosted.state.committing_check(entry.physical), |of| of.committing_check)
+            };
+            super::transaction::with_check_count(stored, check)
         }
     };
-    Ok(stored.map(|stored| StoredMessage { dead_letter: Some(Box::new(letter)), ..stored }))
+    let origin = origin_of(hosted, entry)?;
+    Ok(Some(StoredMessage { addresses: Addresses { entry: origin, message: origin }, ..stored }))
+}
+
+/// The message of a dead letter or a retry.
+fn read_referenced(
+    hosted: &HostedGroup,
+    entry: IndexEntry,
+    record: &Bytes,
+) -> Result<Option<StoredMessage>, Refused> {
+    let letter = DeadLetterRecord::decode_at(entry.physical, record);
+    let letter = letter.map_err(|error| unreadable(hosted, entry.physical, &error))?;
+    let Some(stored) = read_stored(hosted, letter.message())? else { return Ok(None) };
+    // It may refer to a copy of a kept message, which clients know by the origin of the original.
+    let is_own_topic = letter.topic == stored.topic && hosted.state.is_relocated(letter.topic);
+    let original =
+        is_own_topic.then(|| hosted.state.locate(letter.topic, letter.queue, letter.offset)).flatten();
+    let message = original.and_then(|original| origin_of(hosted, original).ok());
+    let addresses =
+        Addresses { entry: origin_of(hosted, entry)?, message: message.unwrap_or(stored.addresses.message) };
+    Ok(Some(StoredMessage { dead_letter: Some(Box::new(letter)), addresses, ..stored }))
+}
+
+/// The physical offset by which clients know the message of an index entry: that at which it was first stored.
+/// [`BrokerState::current_address`](ledgermq_state::BrokerState::current_address) is the inverse.
+pub(super) fn origin_of(hosted: &HostedGroup, entry: IndexEntry) -> Result<PhysicalOffset, Refused> {
+    let position = entry.in_batch.map_or(0, |of| of.position);
+    Ok(kept_origins(hosted, entry.physical)?.map_or(entry.address(), |origins| origins.of(position)))
+}
+
+/// Sorts messages in the order in which their queues got them. Whoever reads them reports errors.
+pub(super) fn arrival(hosted: &HostedGroup, entry: IndexEntry) -> (UnixMillis, PhysicalOffset) {
+    (entry.stored_at, origin_of(hosted, entry).unwrap_or(entry.address()))
+}
+
+fn kept_origins(hosted: &HostedGroup, record: PhysicalOffset) -> Result<Option<Arc<Origins>>, Refused> {
+    hosted.state.kept_origins(record).map_err(|error| kept_failure(hosted, record, &error))
+}
+
+/// The entry of the log that stored a record; `None` if the record has left the log.
+pub(super) fn log_index_of(
+    hosted: &HostedGroup,
+    record: PhysicalOffset,
+) -> Result<Option<LogIndex>, ReadError> {
+    (!is_kept(record)).then(|| hosted.group.index_of(record)).transpose()
 }
 
 /// A batch record whose payload shares the bytes of the log.
@@ -140,7 +186,7 @@ pub(super) fn letter_at(
         return Ok(None);
     }
     let record = read(hosted, entry.physical, entry.record_bytes)?;
-    let letter = record.map(|record| DeadLetterRecord::decode(&record)).transpose();
+    let letter = record.map(|record| DeadLetterRecord::decode_at(entry.physical, &record)).transpose();
     letter.map_err(|error| unreadable(hosted, entry.physical, &error))
 }
 
@@ -160,11 +206,14 @@ pub(super) fn record_at(hosted: &HostedGroup, at: PhysicalOffset) -> Result<Opti
 fn read(hosted: &HostedGroup, at: PhysicalOffset, bytes: u32) -> Result<Option<Bytes>, Refused> {
     match hosted.state.kept_store().filter(|_| is_kept(at)).map(|store| store.read(at, bytes)) {
         None => checked(hosted, at, hosted.records.read(at, bytes)),
-        Some(Ok(bytes)) => Ok(Some(bytes)),
-        Some(Err(error @ KeptError::Replaced)) => {
-            Err(Refused::new(Code::InternalServerError, error.to_string()))
-        }
-        Some(Err(error)) => Err(unreadable(hosted, at, &error)),
+        Some(read) => read.map(Some).map_err(|error| kept_failure(hosted, at, &error)),
+    }
+}
+
+fn kept_failure(hosted: &HostedGroup, at: PhysicalOffset, error: &KeptError) -> Refused {
+    match error {
+        KeptError::Replaced => Refused::new(Code::InternalServerError, error.to_string()),
+        KeptError::Damaged { .. } => unreadable(hosted, at, error),
     }
 }
 

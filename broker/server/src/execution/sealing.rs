@@ -10,6 +10,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId, features};
 use ledgermq_edge::request::NotExecuted;
@@ -28,6 +29,10 @@ const PAUSE_NANOS_PER_STEP: u64 = 100_000;
 /// Shorter pauses add up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const WAIT: Duration = Duration::from_millis(10);
+/// The heads of compacted queues take at most this part of the room that the log has left.
+const HEADS_ROOM_PART: u64 = 2;
+/// Space is short once the log has room for less than this part of its length.
+const SHORT_ROOM_PART: u64 = 3;
 /// The table of a pass then takes about 100 MiB.
 const KEYS_PER_PASS_MAX: usize = 6_000_000;
 /// Freed buffers are released after so many bytes read. The allocator would keep several times the memory in use.
@@ -36,9 +41,9 @@ const RELEASE_EVERY_BYTES: usize = 32 << 20;
 /// The group is held for one step at a time, so that it can be closed.
 pub(super) async fn keep_sealing(group: Weak<HostedGroup>, every: Duration) {
     let Ok(mut scrubbed_at) = running(&group).map(|hosted| hosted.now()) else { return };
-    while running(&group).is_ok() {
+    for number in (0..).take_while(|_| running(&group).is_ok()) {
         sleep(every).await;
-        if let Err(ended) = propose(&group).await {
+        if let Err(ended) = propose(&group, number).await {
             tracing::debug!(?ended, "the sealing of queues is postponed");
         }
         while let Ok(true) = round(&group).await {}
@@ -51,19 +56,30 @@ pub(super) fn running(group: &Weak<HostedGroup>) -> Result<Arc<HostedGroup>, Not
 }
 
 pub(super) fn planning(hosted: &HostedGroup) -> Planning {
-    let settings = hosted.settings.retention;
+    let (settings, end) = (hosted.settings.retention, hosted.group.status().physical_end.get());
+    let room = hosted.group.room_bytes().saturating_sub(hosted.log_room_min_bytes());
     // The heads of compacted queues must not be what fills the disk, or takes the log to its limit.
     let heads_bytes_max = match settings.log_bytes_max {
-        _ if !hosted.has_room_for_messages() => 0,
-        0 => u64::MAX,
-        limit => limit / 4,
+        0 => room / HEADS_ROOM_PART,
+        limit => (room / HEADS_ROOM_PART).min(limit / 4),
     };
+    let log_bytes = end.saturating_sub(hosted.state.retention_view().released_below.get());
     Planning {
         now: hosted.now(),
         default_retention_ms: settings.retention_ms,
         segment_bytes: settings.segment_bytes,
-        heads_from: PhysicalOffset(hosted.group.status().physical_end.get().saturating_sub(heads_bytes_max)),
+        heads_from: PhysicalOffset(end.saturating_sub(heads_bytes_max)),
+        is_short: hosted.group.is_short_of_room() || room < log_bytes / SHORT_ROOM_PART,
+        kept_room_bytes: u64::MAX,
+        round: 0,
     }
+}
+
+/// Kept files may take half of the disk's reserve. Blocks.
+pub(super) fn kept_room_bytes(hosted: &HostedGroup) -> u64 {
+    // An error must not be what deletes messages. Whoever writes the kept files reports it.
+    let free = hosted.state.kept_free_bytes().unwrap_or(u64::MAX);
+    free.saturating_sub(hosted.settings.retention.disk_free_min_bytes / 2)
 }
 
 pub(super) fn report_unreadable(
@@ -77,17 +93,25 @@ pub(super) fn report_unreadable(
     tracing::error!(%group, topic, %queue, %error, "a queue cannot be compacted or relocated");
 }
 
-async fn propose(group: &Weak<HostedGroup>) -> Result<(), Ended> {
+async fn propose(group: &Weak<HostedGroup>, round: u64) -> Result<(), Ended> {
     let hosted = running(group)?;
     if !hosted.leads() || hosted.state.feature_level() < features::KEPT_FILES {
         return Ok(());
     }
-    let (state, planning) = (Arc::clone(&hosted.state), planning(&hosted));
-    let Some(seals) = hosted.beside.run(move || state.seal_plan(planning)).await? else { return Ok(()) };
+    let planner = Arc::clone(&hosted);
+    let plan = move || {
+        let planning = Planning { kept_room_bytes: kept_room_bytes(&planner), round, ..planning(&planner) };
+        planner.state.seal_plan(planning, &|at, bytes| read_log(&planner, at, bytes))
+    };
+    let Some(seals) = hosted.beside.run(plan).await? else { return Ok(()) };
     match hosted.propose_on_full_disk(Command::SealQueues(seals).encode(hosted.now())).await? {
         Answer::Sealed(_) => Ok(()),
         other => Err(unexpected("SealQueues", &other)),
     }
+}
+
+pub(super) fn read_log(hosted: &HostedGroup, at: PhysicalOffset, bytes: u32) -> Result<Bytes, String> {
+    hosted.records.read(at, bytes).map_err(|error| error.to_string())
 }
 
 /// Returns whether there was work, and all of it was done.

@@ -35,8 +35,8 @@ pub async fn send_back(hosted: &HostedGroup, failed: &consumption::SendBack) -> 
     if hosted.state.group_options(group.id).retries_disabled {
         return Ok(GroupResponse::Done);
     }
-    let physical = failed.physical;
-    let gone = || Refused::new(Code::MessageNotFound, NotSentBack::NoMessage(physical).to_string());
+    let (origin, physical) = (failed.physical, hosted.state.current_address(failed.physical));
+    let gone = || Refused::new(Code::MessageNotFound, NotSentBack::NoMessage(origin).to_string());
     let record = record_with(hosted, physical)?.ok_or_else(gone)?;
     let failed = FailedMessage {
         consumer_group: group.id,
@@ -49,6 +49,7 @@ pub async fn send_back(hosted: &HostedGroup, failed: &consumption::SendBack) -> 
         .state
         .plan_send_back(&failed, &hosted.settings.delay_levels, hosted.now())
         .map_err(|error| Refused::new(Code::MessageNotFound, error.to_string()))?;
+    command.delivered = origin;
     let message = command.reference.message();
     if message.known_tag_code().is_none() {
         command.reference.tag_code = read_record(hosted, message)?.ok_or_else(gone)?.tag_code;

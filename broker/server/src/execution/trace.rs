@@ -32,6 +32,7 @@ use self::story::Story;
 use super::hosted_group::{Ended, HostedGroup};
 use super::message_query::{place_of, with_id};
 use super::offsets::barrier;
+use super::records::log_index_of;
 
 const ENTRIES_MAX: u64 = 50_000;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -107,13 +108,9 @@ fn begin(
             records.iter().rev().find_map(|(record, _)| expired(record))
         });
         // A carried record's first place may be released: then the history begins with its copy.
-        let is_kept = ledgermq_state::is_kept(first.physical);
-        let index = if is_kept {
-            hosted.group.oldest_index()
-        } else {
-            hosted.group.index_of(first.physical).map_err(unreadable)?
-        };
-        let is_first = identity == first.physical && !is_kept;
+        let stored_by = log_index_of(hosted, first.physical).map_err(unreadable)?;
+        let index = stored_by.unwrap_or_else(|| hosted.group.oldest_index());
+        let is_first = identity == first.physical && stored_by.is_some();
         let state = wire::TraceState {
             next_index: index.get(),
             topic: topic.name.clone(),

@@ -266,27 +266,23 @@ pub(super) fn id_of_message(
     hosted: &HostedGroup,
     topic: TopicId,
     stored: &StoredMessage,
-    entry: IndexEntry,
 ) -> Option<TransactionId> {
     if stored.message_type != MessageType::Transaction {
         return None;
     }
-    let (topic, half) = match &stored.dead_letter {
-        Some(letter) => (letter.topic, letter.physical),
-        None => (topic, entry.physical),
-    };
+    let (topic, half) =
+        (stored.dead_letter.as_ref().map_or(topic, |letter| letter.topic), stored.addresses.message);
     Some(hosted.state.transaction_id(topic, half, MessageIdHash::of(stored.id.as_bytes())))
 }
 
 /// Adds RocketMQ's check count to a message with a producer group if the response to a check has committed it.
 pub(super) fn with_check_count(
-    hosted: &HostedGroup,
-    at: PhysicalOffset,
     mut stored: StoredMessage,
+    committing_check: impl FnOnce() -> Option<u32>,
 ) -> StoredMessage {
     if stored.message_type == MessageType::Transaction
         && system_property(&stored.properties.user, PRODUCER_GROUP).is_some()
-        && let Some(check) = hosted.state.committing_check(at)
+        && let Some(check) = committing_check()
     {
         // A consumer may have sent on the properties of an earlier message.
         stored.properties.user.remove(CHECK_TIMES);
@@ -320,5 +316,5 @@ fn half_message(
         lease: None,
         transaction: Some(id),
     };
-    Ok(Some(delivery::delivered(stored, delivery)))
+    Ok(Some(Delivered { physical: None, ..delivery::delivered(stored, delivery) }))
 }

@@ -133,6 +133,7 @@ mod tests {
                 ..MessageProperties::default()
             },
             dead_letter: None,
+            addresses: Default::default(),
             body: Bytes::new(),
         }
     }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | a retry that was deduplicated, or a send that apply rejected | counted, not exported: it was never stored |
 //! | a message that retention or compaction relocated | exported once: its identity is its topic, queue and offset |
+//! | a message that only a kept dead letter or retry still has | exported last, under its own topic, with the time of that dead letter or retry |
 //! | a message of a transactional batch | has the status of a half message |
 //! | a damaged range | reported. Up to the next snapshot, messages are exported without [`Exported::is_exact`] |
 //! | a topic that was created after a damaged range and after the last snapshot | its name is a guess: the range may have created other topics |
@@ -139,9 +140,9 @@ pub fn export(
             let retained = retained(topic, queue);
             span.first < retained.end && retained.start < span.end()
         };
-        kept::visit((&files, &state, log.group()), is_older, |found| match &found {
+        kept::visit((&files, &state, log.group()), is_older, |queue, found| match &found {
             Ok(Found { message, queue_offset: Some(offset), .. })
-                if !retained(message.topic, message.queue).contains(&offset.get()) =>
+                if !retained(message.topic, queue).contains(&offset.get()) =>
             {
                 Ok(())
             }
@@ -199,9 +200,16 @@ pub fn export(
         let is_seen = seen.contains(topic, queue, span.first) && seen.contains(topic, queue, span.end() - 1);
         !is_seen && (!is_exact || (is_retained() && !was_read(&state, &read, topic, queue, span)))
     };
-    kept::visit((&files, &state, log.group()), is_left, |found| match &found {
-        Ok(found) if found.is_among(&seen) => Ok(()),
+    kept::visit((&files, &state, log.group()), is_left, |queue, found| match &found {
+        Ok(found) if found.message.queue == queue && found.is_among(&seen) => Ok(()),
         _ => output.put(&mut reader, (base, is_exact), None, found),
+    })?;
+    let is_in_log = |origin| read.iter().any(|part| part.contains(&origin));
+    kept::visit_referenced((&files, &state, log.group()), is_in_log, |name, found| {
+        if let (Some(name), Ok(found)) = (name, &found) {
+            reader.names.entry(found.message.topic).or_insert(name);
+        }
+        output.put(&mut reader, (base, is_exact), None, found)
     })?;
     output.summary.problems.append(&mut reader.problems);
     Ok(output.summary)

@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ledgermq_common::PhysicalOffset;
+use ledgermq_common::{PhysicalOffset, features};
 
 use super::Applied;
 use super::lite::is_lite;
@@ -51,14 +51,23 @@ impl Applied {
     }
 
     fn seal(&mut self, key @ (topic, queue): QueueRef, wanted: Seal) -> bool {
-        let Some(range) = self.range(topic, queue).filter(|_| !is_lite(queue)) else { return false };
+        let moves_any_pin = self.feature_level() >= features::MOVED_PINS;
+        let Some(range) = self.range(topic, queue).filter(|_| moves_any_pin || !is_lite(queue)) else {
+            return false;
+        };
         let old = self.seal_of(key);
         let mut new = Seal { end: old.end.max(wanted.end), ..old };
         if self.topic_config(topic).is_compacted() {
             new.clean_end = wanted.clean_end.clamp(old.clean_end, new.end);
             new.tombstones_end = wanted.tombstones_end.clamp(old.tombstones_end, old.clean_end);
         }
-        if new == old || new.end > self.stable_end(topic, queue, range) {
+        // The messages of an open transaction can move, but compaction has to wait for its outcome.
+        let stable_end = self.stable_end(topic, queue, range);
+        let is_possible = match moves_any_pin {
+            true => new.end <= range.max && new.clean_end <= stable_end,
+            false => new.end <= stable_end,
+        };
+        if new == old || !is_possible {
             return false;
         }
         let aborted = self.aborted_ranges(topic, queue, old.clean_end, new.clean_end);
@@ -165,9 +174,14 @@ impl Applied {
 
     pub(super) fn drop_seals(&mut self, topic: TopicId) {
         while let Some((&key, _)) = self.keeping.seals.range((topic, 0)..=(topic, u32::MAX)).next() {
-            self.keeping.seals.remove(&key);
-            self.keeping.pending_seals.remove(&key);
-            self.dirty.extend([RecordKey::Seal(key), RecordKey::PendingSeal(key)]);
+            self.drop_seal(key);
+        }
+    }
+
+    pub(super) fn drop_seal(&mut self, queue: QueueRef) {
+        if self.keeping.seals.remove(&queue).is_some() {
+            self.keeping.pending_seals.remove(&queue);
+            self.dirty.extend([RecordKey::Seal(queue), RecordKey::PendingSeal(queue)]);
         }
     }
 }

@@ -41,6 +41,7 @@ use super::HEADER_BYTES;
 use super::wire::{FieldReader, MalformedField, put_count, put_text};
 use crate::consume_queue::{InBatch, IndexEntry};
 use crate::encoded::{Encoded, encoded_fields};
+use crate::kept::file::is_kept;
 use crate::names::{ConsumerGroupId, DeliveryEpoch, TopicId};
 
 const RECORD_VERSION: u8 = 1;
@@ -147,6 +148,19 @@ impl DeadLetterRecord {
         let letter = Self::read(&mut reader)?;
         reader.end("end of the dead-letter record")?;
         Ok(letter)
+    }
+
+    /// Decodes the record at this address. In a kept file it has the distance to its message, not the address.
+    pub fn decode_at(address: PhysicalOffset, record: &Bytes) -> Result<Self, MalformedField> {
+        let letter = Self::decode(record)?;
+        let base = if is_kept(address) { address.get() } else { 0 };
+        Ok(Self { physical: PhysicalOffset(base.saturating_add(letter.physical.get())), ..letter })
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(self.encoded_bytes());
+        self.put(&mut out);
+        out.freeze()
     }
 
     /// Where the message is stored. The store time is that of this record.

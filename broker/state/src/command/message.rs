@@ -24,7 +24,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::MessageProperties;
-use ledgermq_common::{Newer, QueueId};
+use ledgermq_common::{Newer, PhysicalOffset, QueueId};
 
 use super::dead_letter::DeadLetterRecord;
 use super::properties;
@@ -152,6 +152,16 @@ pub struct StoredMessage {
     pub body: Bytes,
     /// Where it came from, when it was read from a dead-letter queue.
     pub dead_letter: Option<Box<DeadLetterRecord>>,
+    /// Set by whoever has read the record.
+    pub addresses: Addresses,
+}
+
+/// The physical offsets by which clients know a message: those at which it was first stored, wherever it is now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Addresses {
+    /// Of what its queue has, which may be a dead letter or a retry.
+    pub entry: PhysicalOffset,
+    pub message: PhysicalOffset,
 }
 
 impl StoredMessage {
@@ -178,6 +188,7 @@ impl StoredMessage {
             properties,
             body,
             dead_letter: None,
+            addresses: Addresses::default(),
         })
     }
 }

@@ -111,7 +111,7 @@ pub use member::{
     JoinGroup, LeaveGroup, LockQueues, LockWish, Member, MemberTooLong, TopicSubscription, UnlockQueues,
     UnlockedQueue,
 };
-pub use message::{MessageRecordError, NewMessage, Record, StoredMessage, ToRecord, tag_code};
+pub use message::{Addresses, MessageRecordError, NewMessage, Record, StoredMessage, ToRecord, tag_code};
 pub use mixed::SetMixedTopic;
 pub use mode::{SetGroupMode, SetPops};
 pub use mqtt::{

@@ -3,19 +3,20 @@
 //!
 //! A record has an *address*, which takes the place of its physical offset: bit 62, the upper 36 bits of the file's id,
 //! and 26 bits for its position. The id is a hash of the content, so an address that a client learned from another
-//! replica names the same record or none.
+//! replica names the same record or none. From feature level 5 on, clients get the [origin](super::origins) instead.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_raft_store::io::{Disk, DiskFile};
 use parking_lot::Mutex;
 
+use super::origins::Header;
 use crate::LOG_TARGET;
 
 pub(super) const PAGE_BYTES: usize = 4_096;
@@ -81,6 +82,8 @@ pub struct KeptFile {
     /// `None` if the file is missing.
     pub(super) handle: Option<Arc<dyn DiskFile>>,
     pub(super) failures: Arc<Failures>,
+    /// Read when it is first needed.
+    pub(super) header: OnceLock<Option<Header>>,
 }
 
 impl KeptFile {

@@ -6,6 +6,8 @@
 //! | this one | the manifest: which offsets of which queue are in which file |
 //! | [`file`] | checksummed pages, and the addresses of records |
 //! | [`section`] | what one file has of one queue |
+//! | [`item`] | what a section stores for one record |
+//! | [`origins`] | the addresses that the messages had in the log |
 //! | [`store`] | the directory |
 //! | [`copy`] | the files as a stream, for a new replica or a backup |
 //! | [`size_limit`] | their share in the limit on disk space |
@@ -14,6 +16,8 @@
 
 pub(crate) mod copy;
 pub(crate) mod file;
+pub(crate) mod item;
+pub(crate) mod origins;
 pub(crate) mod section;
 mod size_limit;
 pub(crate) mod store;
@@ -31,7 +35,7 @@ use crate::consume_queue::Span;
 use crate::encoded::{Encoded, encoded_fields};
 use crate::key_index::KeyEntry;
 use crate::names::TopicId;
-use file::{KeptError, KeptFile, address_of};
+use file::{KeptError, KeptFile, POSITION_MAX, address_of};
 use section::{OpenSection, Section};
 
 const MANIFEST_MAGIC: [u8; 8] = *b"LMQKPM01";
@@ -189,6 +193,27 @@ impl KeptFiles {
         let Some((_, &(queue, from))) = self.addresses.range(..=address).next_back() else { return Ok(None) };
         let open = self.sections(queue.0, QueueId(queue.1), from..from + 1).next();
         Ok(open.map(|open| open.span_at(address)).transpose()?.flatten().map(|span| (queue, span)))
+    }
+
+    /// The address of the message that was first stored at `origin`. Damage is an error only if no other file has it.
+    pub(crate) fn find_origin(&self, origin: PhysicalOffset) -> Result<Option<PhysicalOffset>, KeptError> {
+        let in_file = |file: &KeptFile| {
+            let Some(position) = file.position_for(origin)? else { return Ok(None) };
+            let address = address_of(file.id, position);
+            let Some((_, span)) = self.span_at(address)? else { return Ok(None) };
+            let in_record = (address.get() - span.physical.get()) as u32;
+            let origins = file.origins(span.physical.get() & POSITION_MAX)?;
+            Ok(origins.filter(|origins| origins.of(in_record) == origin).map(|_| address))
+        };
+        let mut not_found = Ok(None);
+        for file in self.files() {
+            match in_file(file) {
+                Ok(None) => {}
+                Ok(found) => return Ok(found),
+                Err(error) => not_found = Err(error),
+            }
+        }
+        not_found
     }
 
     /// The records of a topic that may have one of these hashes of the key index.

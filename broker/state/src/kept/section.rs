@@ -2,30 +2,30 @@
 //!
 //! | Part | Content, in little endian |
 //! |---|---|
-//! | records | in the format of the log. A batch is followed by its spans after the first, each four varints: the gaps in offset, position and store time, and the count |
+//! | records | in the format of the log, each after its [origins](super::origins). A [reference](super::item) is followed by its message. A batch is followed by its spans after the first, each four varints: the gaps in offset, position and store time, and the count |
 //! | rows | for each record: its first [`Span`] with the position in the file, the offset after its last span u64, the length of its further spans u32 |
 //! | buckets | for each bucket, and once more: the number of the keys before it, u32 |
 //! | keys | the lower half of a hash of the [key index](crate::key_index) u32, and a row u32. The upper half selects the bucket |
 
 use std::ops::Range;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes};
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::file::{KeptError, KeptFile, POSITION_MAX, UNREADABLE, address_of};
-use crate::command::Relocated;
+use super::item::KeptItem;
+use super::origins::{self, FileContent};
 use crate::consume_queue::{Span, SpanContent};
 use crate::encoded::encoded_fields;
-use crate::key_index::hashes_of_relocated;
 use crate::names::TopicId;
 use crate::runs::{u32_at, u64_at};
 
 const ROW_BYTES: u64 = Span::BYTES as u64 + 12;
 const KEY_BYTES: u64 = 8;
 /// For a record with an id and one key.
-pub(crate) const INDEX_BYTES_PER_RECORD: u64 = ROW_BYTES + 2 * KEY_BYTES;
+pub(crate) const INDEX_BYTES_PER_RECORD: u64 = ROW_BYTES + 2 * KEY_BYTES + origins::BYTES_PER_RECORD;
 const KEYS_PER_BUCKET: u64 = 64;
 const ROWS_PER_READ_MAX: usize = 256;
 
@@ -108,8 +108,8 @@ pub(crate) struct SectionWriter {
 }
 
 impl SectionWriter {
-    pub(crate) fn new(from: u64, out: &BytesMut) -> Self {
-        let (at, max_timestamp) = (out.len() as u64, i64::MIN.cast_unsigned());
+    pub(crate) fn new(from: u64, file: &mut FileContent) -> Self {
+        let (at, max_timestamp) = (file.begin_section() as u64, i64::MIN.cast_unsigned());
         let section = Section { first: from, from, to: from, at, max_timestamp, ..Section::default() };
         Self { section, rows: Vec::new(), keys: Vec::new() }
     }
@@ -123,18 +123,17 @@ impl SectionWriter {
     pub(crate) fn extend(
         &mut self,
         topic: TopicId,
-        items: &[Relocated],
+        items: &[KeptItem],
         (to, origin): (u64, PhysicalOffset),
-        out: &mut BytesMut,
+        file: &mut FileContent,
     ) {
-        items.iter().for_each(|item| self.push(topic, item, out));
+        items.iter().for_each(|item| self.push(topic, item, file));
         (self.section.to, self.section.origin) = (to, origin.max(self.section.origin));
     }
 
-    fn push(&mut self, topic: TopicId, item: &Relocated, out: &mut BytesMut) {
-        let mut spans = item.spans(PhysicalOffset(out.len() as u64));
-        let Some(first) = spans.next() else { return };
-        item.put_record(out);
+    fn push(&mut self, topic: TopicId, item: &KeptItem, file: &mut FileContent) {
+        let mut spans = item.put(file).into_iter();
+        let (Some(first), out) = (spans.next(), &mut file.bytes) else { return };
         assert!((out.len() as u64) < POSITION_MAX, "a kept file ends long before its addresses do");
         let (spans_at, mut last) = (out.len(), first);
         for span in spans {
@@ -149,8 +148,7 @@ impl SectionWriter {
         first.put(reach, &mut self.rows);
         self.rows.put_u64_le(last.end());
         self.rows.put_u32_le((out.len() - spans_at) as u32);
-        self.keys
-            .extend(hashes_of_relocated(topic, item).into_iter().map(|hash| (hash, section.rows as u32)));
+        self.keys.extend(item.hashes(topic).into_iter().map(|hash| (hash, section.rows as u32)));
         if section.rows == 0 {
             section.first = first.first;
         }
@@ -158,11 +156,12 @@ impl SectionWriter {
         (section.max_timestamp, section.last_stored_at) = (reach.cast_unsigned(), last.stored_at);
     }
 
-    pub(crate) fn discard(self, out: &mut BytesMut) {
-        out.truncate(self.section.at as usize);
+    pub(crate) fn discard(self, file: &mut FileContent) {
+        file.truncate(self.section.at as usize);
     }
 
-    pub(crate) fn finish(mut self, out: &mut BytesMut) -> Section {
+    pub(crate) fn finish(mut self, file: &mut FileContent) -> Section {
+        let out = &mut file.bytes;
         let section = Section { rows_at: out.len() as u64, keys: self.keys.len() as u64, ..self.section };
         if section.is_empty() {
             return section;
@@ -215,7 +214,17 @@ impl<'a> OpenSection<'a> {
 
     /// The record of one of its spans.
     pub fn record(self, span: &Span) -> Result<Bytes, KeptError> {
-        self.file.read(span.physical.get() & POSITION_MAX, span.record_bytes as usize)
+        self.read(span.physical, span.record_bytes)
+    }
+
+    /// A record at an address of this section, such as the message of one of its references.
+    pub fn read(self, address: PhysicalOffset, bytes: u32) -> Result<Bytes, KeptError> {
+        self.file.read(address.get() & POSITION_MAX, bytes as usize)
+    }
+
+    /// Where the message of the record at such an address was first stored.
+    pub fn origin_of(self, address: PhysicalOffset) -> Result<PhysicalOffset, KeptError> {
+        Ok(self.file.origins(address.get() & POSITION_MAX)?.map_or(address, |origins| origins.of(0)))
     }
 
     /// Stands for its first offset from `from` on. No filter, expiry or search by time skips it without reading it.
@@ -253,8 +262,8 @@ impl<'a> OpenSection<'a> {
     /// The bytes of the records that begin with a message of before this time, with their share of the index.
     pub(super) fn bytes_stored_before(self, time: UnixMillis) -> Result<u64, KeptError> {
         let (section, number) = (self.section, self.first_row(|row| row.first.stored_at < time)?);
-        if number == section.rows {
-            return Ok(section.bytes());
+        if number == 0 || number == section.rows {
+            return Ok(if number == 0 { 0 } else { section.bytes() });
         }
         let before = self.row(number)?.first.physical.get() - section.address().get();
         Ok(section.bytes() * before / (section.rows_at - section.at).max(1))

@@ -13,8 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
@@ -26,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::file::{
     Failures, ID_STEP, KeptError, KeptFile, POSITION_MAX, UNREADABLE, address_of, encode_pages, pieces,
 };
+use super::origins::Origins;
 use super::{KeptFiles, Manifest};
 use crate::LOG_TARGET;
 use crate::defects::{self, Defect};
@@ -36,6 +37,8 @@ const TEMPORARY: &str = "next.tmp";
 const SUFFIX: &str = ".kept";
 /// A replaced file stays this long, for the requests that have already located a message in it.
 const REPLACED_MS: u64 = 2_000;
+/// Records that are at most this far apart are loaded together.
+const LOADED_GAP_MAX: u64 = 64;
 
 #[derive(Debug)]
 pub struct KeptStore {
@@ -45,6 +48,8 @@ pub struct KeptStore {
     open: Mutex<OpenFiles>,
     status: Mutex<Status>,
     written_bytes: AtomicU64,
+    /// Those of the last record that was asked for. A consumer asks once for each message of a batch.
+    last_origins: Mutex<Option<(PhysicalOffset, Arc<Origins>)>>,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +88,7 @@ impl KeptStore {
             open: Mutex::default(),
             status: Mutex::new(Status::Nothing),
             written_bytes: AtomicU64::new(0),
+            last_origins: Mutex::default(),
         };
         let names = unless_missing(store.disk.list(&store.directory()))?.unwrap_or_default();
         if names.iter().any(|name| name == MANIFEST || name.ends_with(SUFFIX)) {
@@ -125,17 +131,35 @@ impl KeptStore {
 
     /// Reads a record, or its beginning, at an address that the state has returned.
     pub fn read(&self, address: PhysicalOffset, bytes: u32) -> Result<Bytes, KeptError> {
+        self.file_with(address)?.read(address.get() & POSITION_MAX, bytes as usize)
+    }
+
+    /// Where the messages of the record at this address were first stored.
+    pub(crate) fn origins(&self, record: PhysicalOffset) -> Result<Arc<Origins>, KeptError> {
+        if let Some((_, origins)) = self.last_origins.lock().as_ref().filter(|(at, _)| *at == record) {
+            return Ok(Arc::clone(origins));
+        }
+        let stored = self.file_with(record)?.origins(record.get() & POSITION_MAX)?;
+        let origins = Arc::new(stored.unwrap_or_else(|| Origins::at(record)));
+        *self.last_origins.lock() = Some((record, Arc::clone(&origins)));
+        Ok(origins)
+    }
+
+    fn file_with(&self, address: PhysicalOffset) -> Result<Arc<KeptFile>, KeptError> {
         if address == UNREADABLE {
             return Err(self.damage().unwrap_or(KeptError::Replaced));
         }
-        let file = self.file_at(PhysicalOffset(address.get() & !POSITION_MAX)).ok_or(KeptError::Replaced)?;
-        file.read(address.get() & POSITION_MAX, bytes as usize)
+        self.file_at(PhysicalOffset(address.get() & !POSITION_MAX)).ok_or(KeptError::Replaced)
     }
 
     /// Brings the records into the page cache. Neighbours are read together.
     pub fn load(&self, records: &[(PhysicalOffset, u32)]) {
-        for run in records.chunk_by(|a, b| b.0.get().checked_sub(a.0.get()) == Some(a.1.into())) {
-            drop(self.read(run[0].0, run.iter().map(|(_, bytes)| bytes).sum()));
+        let end = |&(at, bytes): &(PhysicalOffset, u32)| at.get() + u64::from(bytes);
+        let are_close = |a: &_, b: &(PhysicalOffset, u32)| {
+            b.0.get().checked_sub(end(a)).is_some_and(|gap| gap <= LOADED_GAP_MAX)
+        };
+        for run in records.chunk_by(are_close) {
+            drop(self.read(run[0].0, (end(&run[run.len() - 1]) - run[0].0.get()) as u32));
         }
     }
 
@@ -241,7 +265,7 @@ impl KeptStore {
         if handle.is_none() {
             failures.note(&path, "the file is missing");
         }
-        Ok(Arc::new(KeptFile { id, bytes, path, disk, handle, failures }))
+        Ok(Arc::new(KeptFile { id, bytes, path, disk, handle, failures, header: OnceLock::new() }))
     }
 
     /// Shares the files that are open in `previous`.

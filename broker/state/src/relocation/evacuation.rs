@@ -4,10 +4,12 @@ use std::io;
 use std::ops::Range;
 
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, RETRY_TOPIC_PREFIX};
-use ledgermq_common::{PhysicalOffset, QueueId};
+use ledgermq_common::{PhysicalOffset, QueueId, features};
 
-use super::plan::{Pinning, SEALS_MAX};
+use super::plan::{Pinning, QueueStatus, SAMPLES, SEALS_MAX};
+use super::{ReadLog, RelocationLimits, Step};
 use crate::command::{Seal, SealQueues};
+use crate::kept::item::ItemContent;
 use crate::kept::section::INDEX_BYTES_PER_RECORD;
 use crate::machine::BrokerState;
 use crate::names::{ConsumerGroupId, MessageType, TopicId};
@@ -17,9 +19,11 @@ use crate::names::{ConsumerGroupId, MessageType, TopicId};
 pub enum Mobility {
     /// They can be sealed into kept files.
     Sealable,
-    /// The dead-letter queue of this consumer group. Kept files cannot hold its references to messages.
+    /// They are dead letters or retries, which are sealed with copies of their messages.
+    References,
+    /// At feature level 4, the dead-letter queue of this consumer group. Kept files cannot hold its references.
     DeadLetters(ConsumerGroupId),
-    /// They can only expire: those of lite topics, retry topics and dead-letter queues without a consumer group.
+    /// At feature level 4 they can only expire: those of lite topics, retry topics and dead-letter queues without a consumer group.
     Fixed,
 }
 
@@ -73,6 +77,11 @@ impl BrokerState {
 
     fn mobility(&self, topic: TopicId) -> Option<Mobility> {
         let view = self.topic_by_id(topic)?;
+        if self.applied_state().feature_level() >= features::MOVED_PINS {
+            let has_references =
+                [RETRY_TOPIC_PREFIX, DEAD_LETTER_TOPIC_PREFIX].iter().any(|of| view.name.starts_with(of));
+            return Some(if has_references { Mobility::References } else { Mobility::Sealable });
+        }
         if let Some(group) = view.name.strip_prefix(DEAD_LETTER_TOPIC_PREFIX) {
             let group = self.consumer_group(group).filter(|_| self.applied_state().expires_by_size(topic));
             return Some(group.map_or(Mobility::Fixed, |group| Mobility::DeadLetters(group.id)));
@@ -90,18 +99,46 @@ impl BrokerState {
         cut: PhysicalOffset,
         horizon: PhysicalOffset,
     ) -> Option<Occupant> {
-        let (status, (_, first)) = (self.queue_status(topic, queue)?, self.first_spans(topic, queue).next()?);
+        let status = self.queue_status(topic, queue)?;
+        let QueuePart { end, bytes } = self.part_below(&status, horizon)?;
+        let (logged, below_cut) = (status.own_start()..end, self.part_below(&status, cut));
+        Some(Occupant { topic, queue, mobility, logged, bytes, below_cut })
+    }
+
+    /// `None` if the queue needs nothing of the log below that place.
+    pub(super) fn part_below(&self, status: &QueueStatus, place: PhysicalOffset) -> Option<QueuePart> {
+        let (_, first) = self.first_spans(status.topic, status.queue).next()?;
         let (start, per_record) = (status.own_start(), u64::from(first.position() + first.count));
-        let part_below = |place| {
-            let Pinning { has_lane, end } = self.pinning(&status, place);
-            (has_lane || end > start).then(|| {
-                let end = end.max(start);
-                let index_bytes = (end - start) / per_record * INDEX_BYTES_PER_RECORD;
-                QueuePart { end, bytes: self.cost(&status, place) + index_bytes }
-            })
+        let Pinning { has_lane, end } = self.pinning(status, place);
+        (has_lane || end > start).then(|| {
+            let end = end.max(start);
+            let index_bytes = (end - start) / per_record * INDEX_BYTES_PER_RECORD;
+            QueuePart { end, bytes: self.cost(status, place) + index_bytes }
+        })
+    }
+
+    /// Estimates the bytes of the messages that the dead letters or retries at these offsets of the log refer to.
+    /// Whoever moves them reports those that cannot be read.
+    pub fn referenced_bytes(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        offsets: Range<u64>,
+        log: ReadLog<'_>,
+    ) -> u64 {
+        let step =
+            Step { state: self, topic, queue, limits: RelocationLimits { command_bytes: 0, keys: 0 }, log };
+        let length = offsets.end.saturating_sub(offsets.start);
+        let samples = length.min(SAMPLES);
+        let of_sample = |number: u64| {
+            let span =
+                self.first_span(topic, queue, offsets.start + length * number / samples..offsets.end)?;
+            let ItemContent::Reference { message, .. } = step.item(&[span]).ok()?.content else {
+                return None;
+            };
+            Some((message.len() as u64).saturating_mul(length) / samples)
         };
-        let QueuePart { end, bytes } = part_below(horizon)?;
-        Some(Occupant { topic, queue, mobility, logged: start..end, bytes, below_cut: part_below(cut) })
+        (0..samples).filter_map(of_sample).fold(0, u64::saturating_add)
     }
 
     /// Seals each queue up to its offset, unless it is sealed that far.

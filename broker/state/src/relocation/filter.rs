@@ -11,10 +11,11 @@
 //! into new ones, which belong to no producer and no transaction.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::{PhysicalOffset, QueueId};
 use ledgermq_records::{BatchBuilder, Codec, IndexHashes, OpenBatch, Origin, Record, record_key};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -24,6 +25,8 @@ use crate::command::{
 };
 use crate::consume_queue::{InBatch, Span, SpanContent};
 use crate::defects::{self, Defect};
+use crate::kept::item::KeptItem;
+use crate::kept::origins::Origins;
 use crate::names::TopicId;
 use crate::queue_reads::Isolation;
 
@@ -226,30 +229,35 @@ impl LatestOffsets {
                 Opened::Single(message, item) => {
                     let (key, is_null) = (record_key(&message.properties), message.properties.is_body_null);
                     if survives(&mut output.chunk, key.as_deref(), is_null, first.first) {
-                        output.copy(item);
+                        output.copy(item, step.origins(first)?);
                     }
                 }
                 Opened::Batch(record, open) => {
                     let mut survivors = Vec::new();
-                    for message in messages(of_record, &open) {
+                    let positions = of_record.iter().flat_map(|of| of.position()..of.position() + of.count);
+                    for (message, position) in messages(of_record, &open).zip(positions) {
                         let (offset, stored_at, one) = message?;
                         if survives(&mut output.chunk, one.key, one.value.is_none(), offset) {
-                            survivors.push((offset, stored_at, one));
+                            survivors.push((offset, stored_at, position, one));
                         }
                     }
                     let is_intact = survivors.len() == open.len() && !open.header().is_transactional;
                     output.chunk.is_changed |= !is_intact;
+                    if survivors.is_empty() {
+                        continue;
+                    }
+                    let origins = step.origins(first)?;
                     if is_intact && record.count() >= COPIED_MESSAGES_MIN {
-                        output.copy(whole_batch(of_record, record));
+                        output.copy(whole_batch(of_record, record), origins);
                         continue;
                     }
                     // A chunk that ended inside an intact batch would make the next one look changed.
                     let may_end = !is_intact || open.memory_bytes() > PACKED_BYTES_MAX;
-                    for (offset, stored_at, one) in survivors {
+                    for (offset, stored_at, position, one) in survivors {
                         if output.bytes > bytes_max && may_end {
                             return Ok(output.finish_at(offset));
                         }
-                        output.pack(&record, offset, stored_at, &one);
+                        output.pack(&record, (offset, stored_at, origins.of(position)), &one);
                     }
                 }
                 Opened::Marker => output.chunk.is_changed = true,
@@ -266,8 +274,10 @@ impl CopyRecord {
         let (batch, mut output, mut copy) =
             (BatchRecord::decode(&record)?, Output::default(), BytesMut::new());
         let missing = MessageRecordError::Payload { reason: "the batch has too few messages".to_owned() };
-        output.pack(&batch, offset, UnixMillis(0), &batch.open()?.record(position).ok_or(missing)?);
-        output.finish_at(offset + 1).items.iter().for_each(|item| item.put_record(&mut copy));
+        let place = (offset, UnixMillis(0), PhysicalOffset(0));
+        output.pack(&batch, place, &batch.open()?.record(position).ok_or(missing)?);
+        let items = output.finish_at(offset + 1).items.into_iter().filter_map(KeptItem::into_record);
+        items.for_each(|item| item.put_record(&mut copy));
         Ok(Self { record: copy.freeze() })
     }
 }
@@ -291,16 +301,22 @@ struct Packing {
     builder: BatchBuilder,
     hashes: IndexHashes,
     parts: Vec<RelocatedPart>,
+    origins: Origins,
 }
 
 impl Output {
-    fn copy(&mut self, item: Relocated) {
+    fn copy(&mut self, item: Relocated, origins: Arc<Origins>) {
         self.flush();
         self.bytes += item.bytes();
-        self.chunk.items.push(item);
+        self.chunk.items.push(KeptItem::record(item, Arc::unwrap_or_clone(origins)));
     }
 
-    fn pack(&mut self, of: &BatchRecord, offset: u64, stored_at: UnixMillis, record: &Record<'_>) {
+    fn pack(
+        &mut self,
+        of: &BatchRecord,
+        (offset, stored_at, origin): (u64, UnixMillis, PhysicalOffset),
+        record: &Record<'_>,
+    ) {
         let codec = of.batch.header().codec;
         let appended_at = of.batch.header().is_log_append_time.then_some(record.timestamp);
         let fits = |packing: &Packing| {
@@ -322,7 +338,9 @@ impl Output {
             builder: BatchBuilder::with_capacity(0),
             hashes: IndexHashes::default(),
             parts: Vec::new(),
+            origins: Origins::default(),
         });
+        packing.origins.push(packing.builder.count(), origin);
         match packing.parts.last_mut() {
             Some(last) if last.first + u64::from(last.count) == offset && last.stored_at == stored_at => {
                 last.count += 1;
@@ -347,6 +365,7 @@ impl Output {
             builder,
             hashes,
             parts,
+            origins,
         }) = self.packing.take()
         else {
             return;
@@ -365,7 +384,7 @@ impl Output {
             hashes: hashes.finish(),
             batch,
         };
-        self.chunk.items.push(Relocated::Batch { parts, record });
+        self.chunk.items.push(KeptItem::record(Relocated::Batch { parts, record }, origins));
     }
 
     fn finish_at(mut self, to: u64) -> Chunk {

@@ -3,6 +3,7 @@
 //! | Module | Subject |
 //! |---|---|
 //! | [`plan`] | on the leader: which queues, and up to which offsets |
+//! | [`pins`] | on the leader, from feature level 5 on: what leaves the oldest segments |
 //! | [`evacuation`] | on the leader, at the size limit: what the oldest segments hold, and what of it can move |
 //! | this one, [`filter`] | reading a queue in chunks, whole or compacted |
 //! | [`jobs`], [`sealer`] | on every replica: the chunks become kept files |
@@ -11,18 +12,22 @@
 mod evacuation;
 mod filter;
 mod jobs;
+mod pins;
 mod plan;
 mod relocator;
 mod sealer;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ledgermq_common::{PhysicalOffset, QueueId};
 
-use crate::command::{BatchRecord, BatchSource, Relocated, RelocatedPart};
-use crate::consume_queue::{Span, SpanContent};
+use crate::command::{BatchRecord, BatchSource, CopyRecord, DeadLetterRecord, Relocated, RelocatedPart};
+use crate::consume_queue::{InBatch, Span, SpanContent};
 use crate::kept::file::is_kept;
+use crate::kept::item::{ItemContent, KeptItem};
+use crate::kept::origins::Origins;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::queue_reads::Isolation;
@@ -57,7 +62,7 @@ type ReadLog<'a> = &'a dyn Fn(PhysicalOffset, u32) -> Result<Bytes, String>;
 /// What remains of some consecutive offsets of a queue.
 #[derive(Debug, Default)]
 struct Chunk {
-    items: Vec<Relocated>,
+    items: Vec<KeptItem>,
     /// The end of those offsets.
     to: u64,
     /// Compaction has removed something.
@@ -129,20 +134,58 @@ impl Step<'_> {
                 chunk.to = first.first;
                 break;
             }
-            let item = match first.content {
-                SpanContent::Single => {
-                    self.read(first, |record| Relocated::single(self.topic, first, record))?
-                }
-                SpanContent::Batch { .. } => whole_batch(of_record, self.read(first, BatchRecord::decode)?),
-                SpanContent::Marker(marker) => {
-                    Relocated::Marker { offset: first.first, stored_at: first.stored_at, marker }
-                }
-            };
+            let item = self.item(of_record)?;
             bytes += item.bytes();
             chunk.items.push(item);
             chunk.note_source(first);
         }
         Ok(chunk)
+    }
+
+    /// One record, unchanged.
+    fn item(self, of_record: &[Span]) -> Result<KeptItem, RelocationError> {
+        let first = &of_record[0];
+        let record = match first.content {
+            SpanContent::Single => {
+                let record = self.read(first, |record| Ok::<_, String>(record.clone()))?;
+                if DeadLetterRecord::is_one(&record) {
+                    return self.reference(first, &record);
+                }
+                Relocated::single(self.topic, first, &record).map_err(|error| unreadable(first, error))?
+            }
+            SpanContent::Batch { .. } => whole_batch(of_record, self.read(first, BatchRecord::decode)?),
+            SpanContent::Marker(marker) => {
+                let marker = Relocated::Marker { offset: first.first, stored_at: first.stored_at, marker };
+                return Ok(KeptItem::record(marker, Origins::default()));
+            }
+        };
+        Ok(KeptItem::record(record, Arc::unwrap_or_clone(self.origins(first)?)))
+    }
+
+    /// A dead letter or a retry, with a copy of its one message.
+    fn reference(self, span: &Span, record: &Bytes) -> Result<KeptItem, RelocationError> {
+        let reference =
+            DeadLetterRecord::decode_at(span.physical, record).map_err(|error| unreadable(span, error))?;
+        let DeadLetterRecord { physical, record_bytes, in_batch, .. } = reference;
+        let target = Span { physical, record_bytes, ..*span };
+        let message = self.read(&target, |record| CopyRecord::of_message(record.clone(), in_batch))?.record;
+        let message_origins = self.origins(&target)?.only(in_batch.map_or(0, |of| of.position));
+        let reference = DeadLetterRecord {
+            record_bytes: message.len() as u32,
+            in_batch: in_batch.map(|in_batch| InBatch { position: 0, ..in_batch }),
+            ..reference
+        };
+        let content = ItemContent::Reference { span: *span, reference, message, message_origins };
+        Ok(KeptItem { content, origins: Arc::unwrap_or_clone(self.origins(span)?) })
+    }
+
+    fn origins(self, span: &Span) -> Result<Arc<Origins>, RelocationError> {
+        let kept = self.state.kept_origins(span.physical).map_err(|error| unreadable(span, error))?;
+        Ok(kept.unwrap_or_else(|| {
+            let mut origins = Origins::at(span.physical);
+            origins.committing_check = self.state.committing_check(span.physical);
+            Arc::new(origins)
+        }))
     }
 }
 

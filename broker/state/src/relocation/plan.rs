@@ -11,9 +11,12 @@
 //! A pass spares the *head* of the queue, so that a consumer which is a little behind gets every message. A message
 //! leaves the head after `segment.ms`, after half of `max.compaction.lag.ms`, or when `segment.bytes` follow it.
 //!
-//! Queues are relocated when they alone pin old segments, and at most one byte is written for two that are released.
-//! That applies to compacted topics, to the audit log, and to those that keep messages at least twice as long as another topic or as the
-//! broker's default. Lite, retry and dead-letter topics are never relocated.
+//! While space is short, an eighth replaces that half, and there is no minimum.
+//!
+//! From feature level 5 on, [`pins`](super::pins) chooses the queues that move. Below it, queues are relocated when they
+//! alone pin old segments, and at most one byte is written for two that are released. That applies to compacted topics,
+//! to the audit log, and to those that keep messages at least twice as long as another topic or as the broker's
+//! default, but never to lite, retry and dead-letter topics.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,6 +30,7 @@ use ledgermq_common::topic_config::{
 };
 use ledgermq_common::{PhysicalOffset, QueueId, features};
 
+use super::ReadLog;
 use crate::applied::relocation::{Passes, Relocation};
 use crate::applied::retries;
 use crate::command::{PART_BYTES, Seal, SealQueues};
@@ -38,9 +42,11 @@ use crate::names::{MessageType, TopicId};
 use crate::queue_reads::QueueBounds;
 use crate::retention::{CARRIED_PER_RELEASED_MAX, CARRY_OVERHEAD_BYTES};
 
-const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
+pub(super) const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
+/// While space is short, a queue is compacted when it has grown by this part.
+const SHORT_GROWTH_PART: u64 = 8;
 /// Offsets from which the bytes of a range are estimated.
-const SAMPLES: u64 = 16;
+pub(super) const SAMPLES: u64 = 16;
 /// Of one command.
 pub(super) const SEALS_MAX: usize = 16_384;
 
@@ -51,6 +57,12 @@ pub struct Planning {
     pub segment_bytes: u64,
     /// Where space is short, no message before this place in the log belongs to a head.
     pub heads_from: PhysicalOffset,
+    /// The log has used most of the space that the disks have for it.
+    pub is_short: bool,
+    /// What further kept files may take of the leader's disk.
+    pub kept_room_bytes: u64,
+    /// Counts the plans.
+    pub round: u64,
 }
 
 /// Why a queue is compacted.
@@ -80,13 +92,19 @@ pub(super) struct Pinning {
     pub(super) end: u64,
 }
 
-struct PlannedTopic {
-    id: TopicId,
+pub(super) struct PlannedTopic {
+    pub(super) id: TopicId,
     /// It is compacted or holds the audit log, so it may pin the log whatever its retention is.
-    is_lasting: bool,
-    /// `None` if it is never relocated.
-    retention_ms: Option<u64>,
+    pub(super) is_lasting: bool,
+    /// It is a retry or dead-letter topic.
+    pub(super) has_references: bool,
+    /// It has no references and no lite topics, so it can move below feature level 5.
+    is_plain: bool,
+    pub(super) retention_ms: u64,
 }
+
+/// The oldest byte that each queue refers to late.
+pub(super) type OldestLate = BTreeMap<(TopicId, u32), PhysicalOffset>;
 
 impl QueueStatus {
     pub(super) fn tombstone_retention_ms(&self) -> u64 {
@@ -118,15 +136,23 @@ fn share(bytes: u64, part: Range<u64>, whole: Range<u64>) -> u64 {
 
 impl BrokerState {
     /// Seals the queues whose compaction is due, and those that pin old segments.
-    pub fn seal_plan(&self, planning: Planning) -> Option<SealQueues> {
+    pub fn seal_plan(&self, planning: Planning, log: ReadLog<'_>) -> Option<SealQueues> {
         let mut seals = BTreeMap::new();
-        let (pinning, below) = self.survey(planning, |status| {
+        let compact = |status: &QueueStatus| {
             seals.extend(self.due_seal(status, planning).map(|seal| ((status.topic, status.queue), seal)));
-        });
-        for status in pinning {
-            let end = self.pinning(&status, below).end.max(status.own_start());
+        };
+        let moves_any_pin = self.applied_state().feature_level() >= features::MOVED_PINS;
+        let ends = if moves_any_pin {
+            self.pins_to_move(planning, log, compact)
+        } else {
+            let (pinning, below) = self.survey(planning, compact);
+            let end = |status: &QueueStatus| self.pinning(status, below).end.max(status.own_start());
+            pinning.iter().map(|status| (status.topic, status.queue, end(status))).collect()
+        };
+        for (topic, queue, end) in ends {
+            let Some(status) = self.queue_status(topic, queue) else { continue };
             if end > status.seal.end.max(status.bounds.start) {
-                let seal = seals.entry((status.topic, status.queue)).or_insert(status.seal);
+                let seal = seals.entry((topic, queue)).or_insert(status.seal);
                 seal.end = seal.end.max(end);
             }
         }
@@ -146,6 +172,10 @@ impl BrokerState {
         let ratio = status.config.get(&MIN_CLEANABLE_DIRTY_RATIO).and_then(|ratio| ratio.parse::<f64>().ok());
         let due_bytes =
             ratio.map_or(clean_bytes / 2, |ratio| (clean_bytes as f64 * ratio / (1.0 - ratio)) as u64);
+        let due_bytes = match planning.is_short {
+            true => due_bytes.min(clean_bytes / SHORT_GROWTH_PART).max(1),
+            false => due_bytes.max(UNCOMPACTED_BYTES_MIN),
+        };
         let clean = (&kept.passes, due_bytes, kept.first_tombstone.is_some());
         if relocated_end <= start && self.compaction_due(status, clean, planning).is_none() {
             return None;
@@ -168,30 +198,26 @@ impl BrokerState {
         mut visit: impl FnMut(&QueueStatus),
     ) -> (Vec<QueueStatus>, PhysicalOffset) {
         let Planning { default_retention_ms, segment_bytes, .. } = planning;
-        let (topics, relocated_from_ms) = self.planned_topics(default_retention_ms);
+        let (topics, relocated_from_ms) = self.planned_topics(default_retention_ms, false);
         let is_movable = |topic: &PlannedTopic| {
-            topic.retention_ms.is_some_and(|ms| topic.is_lasting || ms >= relocated_from_ms)
+            topic.is_plain && (topic.is_lasting || topic.retention_ms >= relocated_from_ms)
         };
         let (end, applied) = (self.log_end(), self.applied_state());
         if applied.keeping.relocations.is_empty() && !topics.iter().any(is_movable) {
             return (Vec::new(), PhysicalOffset(0));
         }
-        let late: BTreeMap<_, _> = applied.keeping.late.oldest_of_queues().collect();
         let waiting = retries::lowest(&applied.keeping.retries);
         let mut fixed = waiting.map_or(end, |(at, _)| at.min(end));
         drop(applied);
 
-        let mut movable = Vec::new();
+        let (late, mut movable) = (self.oldest_late_references(), Vec::new());
         for topic in &topics {
             for (queue, _) in self.queues_with_messages(topic.id) {
                 let Some(status) = self.queue_status(topic.id, queue) else { continue };
-                if topic.retention_ms.is_some() {
+                if topic.is_plain {
                     visit(&status);
                 }
-                let firsts = self.first_spans(topic.id, queue).map(|(_, span)| span.physical);
-                let Some(oldest) = firsts.chain(late.get(&(topic.id, queue.get())).copied()).min() else {
-                    continue;
-                };
+                let Some(oldest) = self.oldest_needed(topic.id, queue, &late) else { continue };
                 if is_movable(topic) {
                     let unstable =
                         self.first_span(topic.id, queue, status.bounds.stable_end..status.bounds.end);
@@ -222,14 +248,34 @@ impl BrokerState {
         (movable.into_iter().take(chosen).map(|(_, status)| status).collect(), below)
     }
 
-    /// The topics with messages, and the shortest retention with which one is relocated.
-    fn planned_topics(&self, default_retention_ms: u64) -> (Vec<PlannedTopic>, u64) {
+    pub(super) fn oldest_late_references(&self) -> OldestLate {
+        self.applied_state().keeping.late.oldest_of_queues().collect()
+    }
+
+    /// The oldest byte of the log that a queue needs.
+    pub(super) fn oldest_needed(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        late: &OldestLate,
+    ) -> Option<PhysicalOffset> {
+        let firsts = self.first_spans(topic, queue).map(|(_, span)| span.physical);
+        firsts.chain(late.get(&(topic, queue.get())).copied()).min()
+    }
+
+    /// The topics with messages, and the shortest retention that is long. Unless it `wants_all`, it lists none if no
+    /// topic has settings of its own.
+    pub(super) fn planned_topics(
+        &self,
+        default_retention_ms: u64,
+        wants_all: bool,
+    ) -> (Vec<PlannedTopic>, u64) {
         let applied = self.applied_state();
         let is_uniform = applied.keeping.topics.is_empty()
             && applied.configs.topics.is_empty()
             && applied.devices.retention.is_empty();
         if applied.feature_level() < features::COMPACTION
-            || (is_uniform && applied.keeping.relocations.is_empty())
+            || (is_uniform && !wants_all && applied.keeping.relocations.is_empty())
         {
             return (Vec::new(), u64::MAX);
         }
@@ -247,10 +293,17 @@ impl BrokerState {
             }
             let has_references =
                 [RETRY_TOPIC_PREFIX, DEAD_LETTER_TOPIC_PREFIX].iter().any(|of| topic.name.starts_with(of));
-            let retention_ms = (!is_lite && !has_references).then_some(retention_ms.unwrap_or(u64::MAX - 1));
-            let is_compacted = retention_ms.is_some() && applied.topic_config(id).is_compacted();
+            let (is_plain, retention_ms) =
+                (!is_lite && !has_references, retention_ms.unwrap_or(u64::MAX - 1));
+            let is_compacted = is_plain && applied.topic_config(id).is_compacted();
             has_compacted |= is_compacted;
-            Some(PlannedTopic { id, is_lasting: is_compacted || is_audit, retention_ms })
+            Some(PlannedTopic {
+                id,
+                is_lasting: is_compacted || is_audit,
+                has_references,
+                is_plain,
+                retention_ms,
+            })
         });
         let without_shortest = u64::MAX - u64::from(has_compacted);
         (topics, shortest.map_or(without_shortest, |ms| ms.saturating_mul(2).min(u64::MAX - 1)))
@@ -306,7 +359,7 @@ impl BrokerState {
         }
         let start = passes.clean_end().max(bounds.start);
         let end = self.compactable_end(status, start, planning);
-        if self.estimate_bytes(status, start..end) >= due_bytes.max(UNCOMPACTED_BYTES_MIN) {
+        if self.estimate_bytes(status, start..end) >= due_bytes {
             return Some(Due::Growth);
         }
         let matured = passes.tombstones_end(planning.now, status.tombstone_retention_ms());
@@ -328,12 +381,14 @@ impl BrokerState {
         // A message that became visible after this time was stored above `below`, or is a late reference.
         let passed_at =
             applied.keeping.marks.marks.iter().find(|(at, _)| *at >= below).map(|&(_, time)| time);
+        let QueueBounds { stable_end, end, .. } = status.bounds;
+        let movable_end = if applied.feature_level() >= features::MOVED_PINS { end } else { stable_end };
         drop(applied);
         let own_end = has_own.then(|| {
             let end = passed_at.and_then(|time| self.offset_at(topic, queue, time.saturating_add_ms(1)));
             end.map_or(u64::MAX, |end| end.get())
         });
-        Pinning { has_lane, end: own_end.unwrap_or(0).max(late_end).min(status.bounds.stable_end) }
+        Pinning { has_lane, end: own_end.unwrap_or(0).max(late_end).min(movable_end) }
     }
 
     /// The bytes that have to be written so that nothing of the queue remains below `below`.

@@ -12,9 +12,10 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId};
 
 use super::filter::LatestOffsets;
-use super::plan::{Due, Planning, QueueStatus};
+use super::plan::{Due, Planning, QueueStatus, UNCOMPACTED_BYTES_MIN};
 use super::{Chunk, ReadLog, RelocationError, RelocationLimits, Step};
 use crate::command::RelocateQueue;
+use crate::kept::item::KeptItem;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 
@@ -55,8 +56,8 @@ impl BrokerState {
         let (pinning, below) = self.survey(planning, |status| {
             let relocation = &status.relocation;
             let is_unfinished = relocation.is_unfinished(status.bounds.start);
-            let clean =
-                (&relocation.passes, status.unexpired(relocation.clean_bytes), relocation.has_tombstones);
+            let due_bytes = status.unexpired(relocation.clean_bytes).max(UNCOMPACTED_BYTES_MIN);
+            let clean = (&relocation.passes, due_bytes, relocation.has_tombstones);
             let compacting = relocator(status, true, !is_unfinished, PhysicalOffset(0));
             if is_unfinished {
                 plan.push(compacting);
@@ -114,7 +115,7 @@ impl Relocator {
                 to,
                 is_filtered,
                 has_tombstones,
-                items,
+                items: items.into_iter().filter_map(KeptItem::into_record).collect(),
             }))
         };
         let tombstones_end = relocation.passes.tombstones_end(now, status.tombstone_retention_ms());
@@ -137,8 +138,9 @@ impl Relocator {
 
         let until = *self.until.get_or_insert_with(|| {
             let pinning = step.state.pinning(status, self.below);
-            self.begins_lane |= pinning.has_lane || (relocation.lane == 0 && pinning.end > min);
-            pinning.end
+            let end = pinning.end.min(bounds.stable_end);
+            self.begins_lane |= pinning.has_lane || (relocation.lane == 0 && end > min);
+            end
         });
         if self.begins_lane && config.is_compacted() {
             let start = min.max(relocation.passes.clean_end());

@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use bytes::BytesMut;
-use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::{QueueId, features};
 
 use super::jobs::{Job, Work};
 use super::{Chunk, ReadLog, RelocationError, RelocationLimits, Step};
 use crate::defects::{self, Defect};
 use crate::kept::file::is_kept;
+use crate::kept::origins::FileContent;
 use crate::kept::section::SectionWriter;
 use crate::kept::store::KeptStore;
 use crate::kept::{KeptQueue, Manifest, QueueRef};
@@ -71,7 +71,7 @@ pub struct Sealer {
 struct Draft {
     manifest: Manifest,
     is_changed: bool,
-    content: BytesMut,
+    content: FileContent,
     section: Option<(QueueRef, SectionWriter)>,
 }
 
@@ -94,7 +94,9 @@ impl Sealer {
         }
         let room = store.free_bytes()?.saturating_sub(limits.free_min_bytes);
         limits.file_bytes = (room / 4).clamp(limits.file_bytes / 32, limits.file_bytes);
-        let draft = Draft { manifest, is_changed, content: BytesMut::new(), section: None };
+        // The level is read after the jobs, so it is at least that of their seals.
+        let content = FileContent::new(state.feature_level() >= features::MOVED_PINS);
+        let draft = Draft { manifest, is_changed, content, section: None };
         Ok(Some(Self { store, limits, jobs, draft, version: kept.version, is_committing: false }))
     }
 
@@ -148,7 +150,7 @@ impl Sealer {
 
     fn is_commit_due(&self) -> bool {
         let Draft { content, section, is_changed, .. } = &self.draft;
-        let bytes = (content.len() + section.as_ref().map_or(0, |(_, of)| of.index_bytes())) as u64;
+        let bytes = (content.final_bytes() + section.as_ref().map_or(0, |(_, of)| of.index_bytes())) as u64;
         match self.jobs.front().map(|job| &job.work) {
             None => *is_changed,
             // It is never divided, or else there would be something to merge again.
@@ -163,6 +165,7 @@ impl Sealer {
         let draft = &mut self.draft;
         if !std::mem::replace(&mut self.is_committing, true) {
             draft.finish_section();
+            draft.content.finish();
             draft.manifest.applied = state.last_command().unwrap_or_default().index.get();
         }
         let replaced_bytes = self.store.replaced_bytes();
@@ -171,8 +174,8 @@ impl Sealer {
             return Ok(SealStep::Wait);
         }
         let (free, needed) =
-            (self.store.free_bytes()?, draft.content.len() as u64 + self.limits.free_min_bytes);
-        if free < needed && !draft.content.is_empty() {
+            (self.store.free_bytes()?, draft.content.bytes.len() as u64 + self.limits.free_min_bytes);
+        if free < needed && !draft.content.bytes.is_empty() {
             let why = format!("the next kept file needs {needed} free bytes on the disk, which has {free}");
             let full = io::Error::new(io::ErrorKind::StorageFull, why);
             return if replaced_bytes > 0 { Ok(SealStep::Wait) } else { Err(full) };
@@ -184,11 +187,11 @@ impl Sealer {
             // A snapshot has replaced the files.
             return Ok(SealStep::Done);
         }
-        writer.commit(draft.manifest.clone(), &draft.content, now)?;
+        writer.commit(draft.manifest.clone(), &draft.content.bytes, now)?;
         let kept = writer.current();
         (draft.manifest, self.version) = (kept.manifest.clone(), kept.version);
         (draft.is_changed, self.is_committing) = (false, false);
-        draft.content.clear();
+        draft.content.truncate(0);
         state.applied_state_mut().attach_kept(kept);
         Ok(SealStep::Continue { read_bytes: 0 })
     }
@@ -243,7 +246,7 @@ impl Draft {
     /// Returns the end of the chunk.
     fn write(&mut self, queue: QueueRef, from: u64, chunk: &Chunk) -> u64 {
         let (_, section) =
-            self.section.get_or_insert_with(|| (queue, SectionWriter::new(from, &self.content)));
+            self.section.get_or_insert_with(|| (queue, SectionWriter::new(from, &mut self.content)));
         section.extend(queue.0, &chunk.items, (chunk.to, chunk.origin), &mut self.content);
         chunk.to
     }

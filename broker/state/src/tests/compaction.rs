@@ -36,6 +36,9 @@ impl Replica {
             default_retention_ms: HOUR_MS,
             segment_bytes: SEGMENT,
             heads_from: PhysicalOffset(0),
+            is_short: false,
+            kept_room_bytes: u64::MAX,
+            round: 0,
         }
     }
 

@@ -66,8 +66,18 @@ impl Replica {
         self.log.record(entry)
     }
 
+    pub(super) fn origin_of(&self, entry: IndexEntry) -> PhysicalOffset {
+        let origins = self.state.kept_origins(entry.physical).expect("sound");
+        origins.map_or(entry.address(), |origins| origins.of(entry.in_batch.map_or(0, |of| of.position)))
+    }
+
     fn propose_seals(&mut self) -> bool {
-        let Some(seals) = self.state.seal_plan(self.planning()) else { return false };
+        self.propose_seals_for(self.planning())
+    }
+
+    pub(super) fn propose_seals_for(&mut self, planning: Planning) -> bool {
+        let read = |at, bytes| Ok(self.log.record(IndexEntry::single(at, bytes, 0, UnixMillis(0))));
+        let Some(seals) = self.state.seal_plan(planning, &read) else { return false };
         let count = seals.seals.len() as u32;
         assert_eq!(self.propose(&Command::SealQueues(seals)), Answer::Sealed(count));
         true
@@ -278,6 +288,8 @@ fn a_damaged_page_is_reported_and_never_looks_like_a_removed_message() {
             assert!(
                 read(found).ok().is_none_or(|record| found == entry && record == bed.replica.bytes_of(entry))
             );
+            let by_origin = replica.state.kept_files().find_origin(bed.replica.origin_of(entry));
+            assert!(by_origin.is_err() || by_origin == Ok(Some(entry.address())));
         }
         for key in 0..300 {
             assert_ne!(

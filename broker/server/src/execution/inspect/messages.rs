@@ -14,6 +14,7 @@ use ledgermq_state::{FoundRecord, PendingTimer};
 
 use super::selected_topic;
 use crate::execution::message_query::{self, read_found};
+use crate::execution::records::arrival;
 use crate::execution::{Ended, HostedGroup};
 
 const TIMERS_PER_SCAN: usize = 4_096;
@@ -81,11 +82,11 @@ pub fn newest(
     let newest_of = |queues: Vec<QueueId>, each: u32| {
         let entries = queues.into_iter().flat_map(|queue| {
             let entries = state.last_messages(topic.id, queue, each).into_iter();
-            entries.map(move |(offset, entry)| (entry.stored_at, entry.address(), queue, offset))
+            entries.map(move |(offset, entry)| (arrival(hosted, entry), queue, offset))
         });
         let mut entries: Vec<_> = entries.collect();
         entries.sort_unstable_by_key(|entry| Reverse(*entry));
-        entries.into_iter().take(request.max as usize).map(|(_, _, queue, offset)| (queue, offset.get()))
+        entries.into_iter().take(request.max as usize).map(|(_, queue, offset)| (queue, offset.get()))
     };
     // Only the queues whose last messages are the newest can have any of the newest messages.
     let candidates =

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::pattern::Pattern;
 use crate::execution::HostedGroup;
 use crate::execution::message_query::holds_references;
-use crate::execution::records::{read_batch, read_record};
+use crate::execution::records::{origin_of, read_batch, read_record};
 
 /// A step ends after the record during which this time has passed.
 const STEP: Duration = Duration::from_millis(250);
@@ -214,7 +214,7 @@ impl Step<'_> {
             topic: self.topic.name.clone(),
             queue: self.queue.get(),
             offset: Some(offset),
-            physical_offset: entry.address().get(),
+            physical_offset: origin_of(self.hosted, entry).unwrap_or(entry.address()).get(),
             stored_ms: Some(entry.stored_at.get()),
             born_ms: stored.born_at.get(),
             message_id: stored.id,

@@ -32,6 +32,7 @@ use ledgermq_state::{
 use super::{no_such_queue, predecessors};
 use crate::execution::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use crate::execution::produce::{enter_log, latest_start};
+use crate::execution::records::origin_of;
 use crate::execution::{offsets, topic_config};
 
 /// A command ends before the batch that would take it beyond this.
@@ -306,7 +307,7 @@ fn appended(hosted: &HostedGroup, topic: &TopicView, at: StoredAt, with_address:
         queue_start,
         stored_at,
         is_repeat: repeated,
-        physical: entry.map(|of| of.address()),
+        physical: entry.and_then(|entry| origin_of(hosted, entry).ok()),
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ledgermq_common::message::MessageType;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
-use ledgermq_edge::request::{Code, Delivered, Pulled, Refused, topic_not_found};
+use ledgermq_edge::request::{Code, Pulled, Refused, topic_not_found};
 use ledgermq_records::record_key;
 use ledgermq_state::{FoundRecord, IndexEntry, StoredMessage, TopicView, Visibility};
 use tokio::time::Instant;
@@ -105,7 +105,7 @@ fn pulled(
             lease: None,
             transaction: None,
         };
-        Delivered { physical: Some(entry.address()), ..delivered(stored, delivery) }
+        delivered(stored, delivery)
     });
     let none = QueueOffset(0);
     Pulled { messages: messages.collect(), next_offset: none, queue: none..none, was_reset: false }
