@@ -139,6 +139,8 @@ fn every_message_is_accounted_for_when_features_are_mixed() -> Result<()> {
     let run = chaos(&command.split(' ').chain([out.as_str()]).collect::<Vec<_>>())?;
     let said = text(&run.stdout);
     ensure!(run.status.success() && said.contains("5 of 5 seeds passed"), "{said}\n{}", text(&run.stderr));
+    let aged = said.lines().filter(|line| line.starts_with("  segments: ") && !line.contains(" 0 "));
+    ensure!(aged.count() > 0, "no seed has filled, moved and deleted a segment:\n{said}");
     Ok(std::fs::remove_dir_all(folder)?)
 }
 

@@ -8,13 +8,19 @@ use super::{
     Accounts, Arrival, Change, Effect, Lookup, Message, Order, Outcome, Reason, Subscriber, excerpt,
 };
 
+/// A run is inconclusive if it has excused a greater share of what it had to check.
+pub const EXCUSED_PERCENT_MAX: usize = 40;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     NeverSent,
+    Altered,
     NotOwed,
+    NotGone,
     Early,
     Unauthorized,
     Duplicated,
+    Redelivered,
     Reordered,
     WrongValue,
     TwoOwners,
@@ -28,6 +34,9 @@ impl fmt::Display for Fault {
         f.write_str(match self {
             Self::NeverSent => "delivered bytes that nobody sent",
             Self::NotOwed => "delivered a withdrawn or filtered message",
+            Self::Altered => "delivered with another key, tag, property or time",
+            Self::NotGone => "delivered after it was deleted or skipped",
+            Self::Redelivered => "delivered again after its acknowledgement",
             Self::Early => "delivered before its time or its commit",
             Self::Unauthorized => "served without permission",
             Self::Duplicated => "duplicated",
@@ -49,17 +58,32 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// `consumed` and `ended` count pairs of a message and a subscriber.
+/// `consumed`, `ended` and `excused` count pairs of a message and a subscriber.
 #[derive(Debug, Default)]
 pub struct Audit {
     pub acknowledged: usize,
     pub consumed: usize,
     pub ended: BTreeMap<Reason, usize>,
+    /// Of `ended`, those that a change permits to be missing and does not require to be gone.
+    pub excused: usize,
     /// Ordered by fault and client.
     pub violations: Vec<Violation>,
 }
 
 impl Audit {
+    /// Of the pairs that were consumed or excused, rounded up.
+    pub fn excused_percent(&self) -> usize {
+        (100 * self.excused).div_ceil((self.consumed + self.excused).max(1))
+    }
+
+    pub fn is_conclusive(&self) -> bool {
+        self.consumed > 0 && self.excused_percent() <= EXCUSED_PERCENT_MAX
+    }
+
+    pub fn count(&self, fault: Fault) -> usize {
+        self.violations.iter().filter(|violation| violation.fault == fault).count()
+    }
+
     fn add(&mut self, fault: Fault, client: &str, number: usize, detail: String) {
         self.violations.push(Violation { fault, client: client.to_owned(), message: Some(number), detail });
     }
@@ -69,10 +93,14 @@ impl Arrival {
     fn queue(&self) -> Option<&str> {
         Some(self.position.as_ref()?.rsplit_once(':')?.0)
     }
+
+    fn shares_queue_with(&self, other: &Self) -> bool {
+        self.queue().is_some() && self.queue() == other.queue()
+    }
 }
 
 impl Change {
-    fn overlaps(&self, from: Duration, until: Duration) -> bool {
+    pub(super) fn overlaps(&self, from: Duration, until: Duration) -> bool {
         from <= self.period.end && self.period.start <= until
     }
 
@@ -85,6 +113,9 @@ impl Accounts {
     pub fn audit(&self) -> Audit {
         let mut audit = Audit { violations: self.reported.clone(), ..Audit::default() };
         for (number, message) in self.messages.iter().enumerate() {
+            if let Some((subscriber, detail)) = self.changed_stamp(message) {
+                audit.add(Fault::Altered, &self.subscribers[subscriber].name, number, detail);
+            }
             if message.outcome == Outcome::Acknowledged {
                 audit.acknowledged += 1;
                 let mut bans = self.changes_with(Effect::ForbidsWriting, message, "");
@@ -102,6 +133,13 @@ impl Accounts {
         audit
     }
 
+    /// The number of messages that these subscribers are still owed.
+    pub fn owed_to(&self, subscribers: impl IntoIterator<Item = usize>) -> usize {
+        let mut audit = Audit::default();
+        subscribers.into_iter().for_each(|subscriber| self.audit_subscriber(subscriber, &mut audit));
+        audit.count(Fault::Missing)
+    }
+
     fn audit_subscriber(&self, index: usize, audit: &mut Audit) {
         let subscriber = &self.subscribers[index];
         let name = &subscriber.name;
@@ -114,12 +152,15 @@ impl Accounts {
             if let Some(fault) = self.fault_of_arrivals(message, subscriber, arrivals) {
                 audit.add(fault, name, number, String::new());
             }
+            if subscriber
+                .reads_until
+                .is_some_and(|until| message.settled_at.max(message.visible_from) > until)
+            {
+                continue;
+            }
             let Some(consumed) = self.consumed(number, index) else {
-                let ended = self.endings(message, name, self.passed_at(number, index)).next();
-                match withheld(message, subscriber).or(ended).or(self.superseded(number)) {
-                    _ if message.outcome == Outcome::Unknown => {}
-                    Some(reason) => *audit.ended.entry(reason).or_default() += 1,
-                    None => audit.add(Fault::Missing, name, number, String::new()),
+                if message.outcome != Outcome::Unknown {
+                    self.audit_absence(message, index, arrivals, audit);
                 }
                 continue;
             };
@@ -129,8 +170,10 @@ impl Accounts {
                 && self.endings(message, name, consumed.at).next().is_none()
                 && let Some((earlier, arrival)) = previous.insert(&message.key, (number, consumed))
                 && let copy = copy_after(arrival, arrivals).filter(|_| self.is_copied(message, name))
-                && arrival.sequence > copy.unwrap_or(consumed).sequence
-                && self.is_order_promised(&self.messages[earlier], message, subscriber)
+                && let later = copy.unwrap_or(consumed)
+                && arrival.sequence > later.sequence
+                && (self.is_order_promised(&self.messages[earlier], message, subscriber)
+                    || (subscriber.order == Order::Queue && arrival.shares_queue_with(later)))
                 && !self.is_uncovered(&self.messages[earlier], name, consumed.at, arrival.at)
             {
                 audit.add(Fault::Reordered, name, number, format!("it overtook message {earlier}"));
@@ -138,7 +181,24 @@ impl Accounts {
         }
     }
 
-    fn consumed(&self, number: usize, subscriber: usize) -> Option<&Arrival> {
+    fn audit_absence(&self, message: &Message, index: usize, arrivals: &[Arrival], audit: &mut Audit) {
+        let subscriber = &self.subscribers[index];
+        let reason =
+            withheld(message, subscriber).or_else(|| self.superseded(message.number)).or_else(|| {
+                let at =
+                    self.passed_at(message.number, index).min(subscriber.stopped_at.unwrap_or(Duration::MAX));
+                let reason = self.excuse(message, subscriber, arrivals, at)?;
+                audit.excused +=
+                    usize::from(!self.is_gone(message, &subscriber.name, arrivals, Duration::MAX));
+                Some(reason)
+            });
+        match reason {
+            Some(reason) => *audit.ended.entry(reason).or_default() += 1,
+            None => audit.add(Fault::Missing, &subscriber.name, message.number, String::new()),
+        }
+    }
+
+    pub(super) fn consumed(&self, number: usize, subscriber: usize) -> Option<&Arrival> {
         self.arrivals.get(&(number, subscriber))?.iter().find(|arrival| arrival.is_consumed)
     }
 
@@ -176,12 +236,20 @@ impl Accounts {
         if bans.any(|ban| ban.encloses(message.sent_at, first.at)) {
             return Some(Fault::Unauthorized);
         }
+        if arrivals.iter().any(|arrival| self.is_gone(message, name, arrivals, arrival.asked_at)) {
+            return Some(Fault::NotGone);
+        }
+        if self.is_redelivered(message, name, arrivals) {
+            return Some(Fault::Redelivered);
+        }
         // A recovery repeats what was in the lost tail, also if a consumer still holds the lost copy in its buffer.
         // A new topic does not know the sends to its predecessor.
         let located: Vec<_> = arrivals.iter().filter(|arrival| arrival.position.is_some()).collect();
         let is_duplicated = located.windows(2).any(|pair| {
             let mut tails = self.changes_with(Effect::Ends(Reason::LostTail), message, name);
+            let mut gaps = self.changes_with(Effect::ReportsGap, message, name);
             pair[0].position != pair[1].position
+                && !gaps.any(|gap| gap.overlaps(pair[0].at, pair[1].at))
                 && !tails.any(|tail| tail.overlaps(pair[0].at, pair[1].at))
                 && !has_ended(Reason::LostTail, pair[1].at)
                 && !has_ended(Reason::TopicDeleted, pair[1].at)
@@ -191,14 +259,28 @@ impl Accounts {
             .then_some(Fault::Duplicated)
     }
 
-    /// Whether a purge or retention may have deleted the message by the time `at`. Its retry is then stored again,
-    /// for every subscriber.
-    fn was_deleted(&self, message: &Message, at: Duration) -> bool {
-        self.changes.iter().any(|change| {
-            change.effect == Effect::Ends(Reason::Expired)
-                && change.topic.is_none_or(|topic| topic == message.topic)
-                && change.began <= at
-                && change.period.contains(&message.sent_at)
+    /// Whether a stored message came back although the broker had confirmed that it was consumed.
+    fn is_redelivered(&self, message: &Message, subscriber: &str, arrivals: &[Arrival]) -> bool {
+        // A redrive offers a message again that a rewound subscriber may have consumed since.
+        if arrivals.iter().any(|arrival| arrival.is_given_up) {
+            return false;
+        }
+        arrivals.iter().enumerate().any(|(index, first)| {
+            let Some(confirmed_at) = first.confirmed_at.filter(|_| first.position.is_some()) else {
+                return false;
+            };
+            arrivals[index + 1..].iter().any(|again| {
+                let explains = |change: &Change| {
+                    matches!(
+                        change.effect,
+                        Effect::Rewinds | Effect::Ends(Reason::LostTail | Reason::TopicDeleted)
+                    ) && change.began <= again.at
+                        && first.asked_at <= change.period.end
+                };
+                again.position == first.position
+                    && again.asked_at > confirmed_at
+                    && !self.changes_for(message, subscriber).any(explains)
+            })
         })
     }
 
@@ -224,14 +306,18 @@ impl Accounts {
 
     fn superseded(&self, number: usize) -> Option<Reason> {
         let message = &self.messages[number];
-        let may_follow =
-            |other: &usize| *other > number || self.is_uncertain(&self.messages[*other], Duration::MAX);
+        let may_follow = |other: &usize| {
+            let other = &self.messages[*other];
+            !matches!(other.outcome, Outcome::Withdrawn(_))
+                && (other.number > number
+                    || (other.number < number && self.is_uncertain(other, Duration::MAX)))
+        };
         (message.is_compactable && self.by_key[&message.key].iter().any(may_follow))
             .then_some(Reason::Superseded)
     }
 
     /// A send with an unknown outcome may take effect at any later time, and so may the retry of a lost one.
-    fn is_uncertain(&self, message: &Message, at: Duration) -> bool {
+    pub(super) fn is_uncertain(&self, message: &Message, at: Duration) -> bool {
         message.outcome == Outcome::Unknown || self.endings(message, "", at).next().is_some()
     }
 
@@ -242,34 +328,6 @@ impl Accounts {
         lookup.body == last.body
             || self.is_uncertain(last, lookup.at)
             || found.is_some_and(|it| self.is_uncertain(it, lookup.at))
-    }
-
-    /// The reasons for which the message may have ended by the time `at`.
-    fn endings(&self, message: &Message, subscriber: &str, at: Duration) -> impl Iterator<Item = Reason> {
-        let until = message.settled_at.max(message.sent_at);
-        self.changes_for(message, subscriber).filter_map(move |change| match change.effect {
-            Effect::Ends(reason) if change.began <= at && change.overlaps(message.sent_at, until) => {
-                Some(reason)
-            }
-            _ => None,
-        })
-    }
-
-    fn changes_with(
-        &self,
-        effect: Effect,
-        message: &Message,
-        subscriber: &str,
-    ) -> impl Iterator<Item = &Change> {
-        self.changes_for(message, subscriber).filter(move |change| change.effect == effect)
-    }
-
-    fn changes_for(&self, message: &Message, subscriber: &str) -> impl Iterator<Item = &Change> {
-        self.changes.iter().filter(move |change| {
-            change.topic.is_none_or(|topic| topic == message.topic)
-                && change.writers.contains(&message.writer)
-                && change.subscribers.contains(subscriber)
-        })
     }
 }
 

@@ -12,6 +12,7 @@ fn two_messages(edit: impl Fn(&mut Message)) -> Accounts {
         topic: "t",
         tag: Some("red"),
         order: Order::Queue,
+        ..Subscriber::default()
     });
     for (body, sent) in [("a", 10), ("b", 20)] {
         let mut message = Message {
@@ -39,12 +40,27 @@ fn changed(change: Change) -> Accounts {
     accounts
 }
 
+/// The reader has asked for it a second before `second`.
+fn delivery(body: &str, position: &str, second: u64) -> Delivery {
+    let (position, asked_at) = (Some(position.into()), at(second - 1));
+    Delivery { body: body.into(), key: "k".into(), position, asked_at, ..Delivery::default() }
+}
+
+/// A command from 24 s to 25 s has the effects on these messages.
+fn command(accounts: &mut Accounts, effects: &[Effect], messages: &[usize]) {
+    for effect in effects {
+        let (messages, whole) = (Some(messages.iter().copied().collect()), at(0)..at(25));
+        accounts.change(Change { began: at(24), messages, ..Change::new(*effect, Some("t"), whole) });
+    }
+}
+
+const PURGE: [Effect; 2] = [Effect::Ends(Reason::Purged), Effect::Removes];
+
 /// `deliveries` has words of a body and a position. They are consumed at 30 s, 40 s and so on.
 fn faults(mut accounts: Accounts, deliveries: &str) -> Vec<Fault> {
     for (word, second) in deliveries.split_whitespace().zip((30..).step_by(10)) {
         let (body, position) = word.split_once('@').unwrap();
-        let delivery = Delivery { body: body.into(), key: "k".into(), position: Some(position.into()) };
-        accounts.deliver(0, delivery, true, at(second));
+        accounts.deliver(0, delivery(body, position, second), true, at(second));
     }
     accounts.audit().violations.iter().map(|violation| violation.fault).collect()
 }
@@ -111,6 +127,8 @@ fn changes_matter_only_between_the_events_that_they_explain() {
         faults(changed(Change::new(effect, None, at(from)..at(until))), deliveries)
     };
     assert_eq!(of(Effect::MovesKeys, 14, 15, "b@0 a@1"), []);
+    assert_eq!(of(Effect::MovesKeys, 14, 15, "b@p:0 a@q:1"), []);
+    assert_eq!(of(Effect::MovesKeys, 14, 15, "b@q:0 a@q:1"), [Fault::Reordered]);
     assert_eq!(of(Effect::MovesKeys, 24, 25, "b@0 a@1"), [Fault::Reordered]);
     assert_eq!(of(Effect::Ends(Reason::LostTail), 44, 45, "a@0 b@1 b@2"), []);
     assert_eq!(of(Effect::Ends(Reason::LostTail), 34, 35, "a@0 b@1 b@2"), [Fault::Duplicated]);
@@ -156,5 +174,133 @@ fn a_change_explains_nothing_that_was_seen_before_it() {
         let mut accounts = accounts();
         accounts.look_up(1, "a".into(), at(30));
         assert_eq!(faults(accounts, "a@0").is_empty(), is_explained);
+    }
+}
+
+#[test]
+fn a_skip_excuses_only_its_messages_and_those_must_be_gone_until_a_rewind() {
+    let skipped = || {
+        let mut accounts = two_messages(|_| {});
+        command(&mut accounts, &[Effect::Ends(Reason::Skipped), Effect::Skips], &[1]);
+        accounts
+    };
+    assert_eq!(faults(skipped(), "a@0"), []);
+    assert_eq!(faults(skipped(), ""), [Fault::Missing]);
+    assert_eq!(faults(skipped(), "a@0 b@1"), [Fault::NotGone]);
+    let mut rewound = skipped();
+    rewound.change(Change::new(Effect::Rewinds, None, at(26)..at(27)));
+    assert_eq!(faults(rewound, "a@0 b@1"), []);
+}
+
+#[test]
+fn a_purged_message_is_owed_again_once_its_resend_is_acknowledged() {
+    let of = |has_id, resend: Option<Option<Duration>>, deliveries| {
+        let mut accounts = two_messages(|it| it.has_id = has_id);
+        command(&mut accounts, &PURGE, &[0]);
+        resend.into_iter().for_each(|ended| accounts.attempt(0, at(26), ended));
+        faults(accounts, deliveries)
+    };
+    assert_eq!(of(true, None, "b@1"), []);
+    assert_eq!(of(true, None, "a@0 b@1"), [Fault::NotGone]);
+    assert_eq!(of(true, Some(Some(at(27))), "b@1"), [Fault::Missing]);
+    assert_eq!(of(true, Some(Some(at(27))), "b@1 a@2"), []);
+    assert_eq!(of(false, Some(Some(at(27))), "b@1"), []);
+    assert_eq!(of(true, Some(None), "b@1"), []);
+    assert_eq!(of(true, Some(None), "b@1 a@2"), []);
+}
+
+#[test]
+fn a_dead_letter_stays_owed_through_a_purge_unless_it_was_redriven_before() {
+    let of = |redriven_at, deliveries| {
+        let mut accounts = two_messages(|it| it.is_ordered = false);
+        let letter = Delivery { position: None, is_given_up: true, ..delivery("a", "", 15) };
+        let receipt = accounts.deliver(0, letter, false, at(15)).unwrap();
+        accounts.confirm(receipt, at(16));
+        command(&mut accounts, &PURGE, &[0]);
+        accounts.change(Change::new(Effect::Redrives, None, at(redriven_at)..at(redriven_at + 1)));
+        faults(accounts, deliveries)
+    };
+    assert_eq!(of(27, "b@1"), [Fault::Missing]);
+    assert_eq!(of(27, "b@1 a@0"), []);
+    assert_eq!(of(18, "b@1"), []);
+}
+
+#[test]
+fn a_session_may_miss_a_purged_message_only_if_it_is_told() {
+    for (told_at, expected) in [(22, &[Fault::Missing][..]), (26, &[])] {
+        let mut accounts = two_messages(|_| {});
+        accounts.subscribers[0].is_told_of_gaps = true;
+        command(&mut accounts, &PURGE, &[0]);
+        accounts.change(Change::new(Effect::ReportsGap, None, at(told_at)..at(told_at)));
+        assert_eq!(faults(accounts, "b@1"), expected);
+    }
+}
+
+#[test]
+fn a_confirmed_acknowledgement_is_final_until_a_rewind() {
+    for (rewound_at, expected) in [(5, &[Fault::Redelivered][..]), (27, &[])] {
+        let mut accounts = two_messages(|_| {});
+        let receipt = accounts.deliver(0, delivery("a", "0", 15), true, at(15)).unwrap();
+        accounts.confirm(receipt, at(16));
+        accounts.change(Change::new(Effect::Rewinds, None, at(rewound_at)..at(rewound_at + 1)));
+        assert_eq!(faults(accounts, "a@0 b@1"), expected);
+    }
+}
+
+#[test]
+fn a_late_reader_is_owed_what_preceded_it_and_no_later_change_excuses_it() {
+    for (stopped_at, expected) in [(22, &[Fault::Missing][..]), (26, &[])] {
+        let mut accounts = two_messages(|_| {});
+        accounts.subscribers[0].reads_until = Some(at(15));
+        accounts.stop(0, at(stopped_at));
+        command(&mut accounts, &PURGE, &[0]);
+        assert_eq!(faults(accounts, ""), expected);
+    }
+}
+
+#[test]
+fn keys_tags_properties_and_times_are_compared() {
+    let sent = || Envelope {
+        key: Some("k".into()),
+        tag: Some("red".into()),
+        properties: Some([("p".into(), "1".into())].into()),
+        stamps: vec![(Stamp::Born, -5)],
+    };
+    let stored = |ms| Envelope { stamps: vec![(Stamp::Stored, ms)], ..Envelope::default() };
+    let of = |envelopes: Vec<Envelope>| {
+        let mut accounts = two_messages(|it| it.envelope = sent());
+        for envelope in envelopes {
+            accounts.deliver(0, Delivery { envelope, ..delivery("a", "0", 25) }, true, at(25));
+        }
+        faults(accounts, "b@1")
+    };
+    assert_eq!(of(vec![sent(), stored(10_500), stored(10_500)]), []);
+    for altered in [
+        vec![Envelope { key: Some("other".into()), ..sent() }],
+        vec![Envelope { tag: Some(String::new()), ..sent() }],
+        vec![Envelope { properties: Some(BTreeMap::new()), ..sent() }],
+        vec![Envelope { stamps: vec![(Stamp::Born, 10_500)], ..sent() }],
+        vec![stored(0)],
+        vec![stored(10_500), stored(24_000)],
+    ] {
+        assert_eq!(of(altered), [Fault::Altered]);
+    }
+}
+
+#[test]
+fn an_aborted_value_supersedes_nothing() {
+    let mut accounts = two_messages(|it| it.is_compactable = true);
+    accounts.settle(1, Outcome::Withdrawn(Reason::Aborted), at(21));
+    assert_eq!(faults(accounts, ""), [Fault::Missing]);
+}
+
+#[test]
+fn a_run_that_excuses_too_much_is_inconclusive() {
+    for (effects, is_conclusive) in [(&PURGE[..1], false), (&PURGE[..], true)] {
+        let mut accounts = two_messages(|_| {});
+        command(&mut accounts, effects, &[0]);
+        accounts.deliver(0, delivery("b", "1", 30), true, at(30));
+        let audit = accounts.audit();
+        assert_eq!((audit.violations.len(), audit.is_conclusive()), (0, is_conclusive));
     }
 }

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ledgermq_checkers::accounts::Accounts;
+use ledgermq_checkers::accounts::{Accounts, Stamp};
 use ledgermq_client::Credentials;
 use ledgermq_cluster::Cluster;
+use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_faultnet::Dice;
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
+use super::ageing::Segments;
 use super::features::{self, Feature, Features};
 use super::identities::Identities;
 
@@ -77,6 +79,7 @@ pub struct Context {
     pub features: Features,
     pub identities: Identities,
     began: Instant,
+    began_unix_ms: i64,
     /// By protocol.
     addresses: BTreeMap<Feature, Vec<String>>,
     pub accounts: Mutex<Accounts>,
@@ -93,6 +96,11 @@ pub struct Context {
     pub readers_pause: tokio::sync::watch::Sender<bool>,
     /// The topics that may have lost messages which an MQTT session was owed.
     pub topics_with_gaps: Mutex<Vec<Topic>>,
+    /// One entry for each purge that has ended.
+    pub purged_topics: Mutex<Vec<Topic>>,
+    /// The MQTT sessions that have been offline since the start connect again.
+    pub sleepers_wake: tokio::sync::watch::Sender<bool>,
+    pub segments: Mutex<Segments>,
     /// Counts the deletions of topics. Readers that keep offsets hold it while they work, because an operator stops
     /// such consumers before deleting their topic.
     pub deletions: RwLock<u32>,
@@ -118,6 +126,7 @@ impl Context {
             features,
             identities,
             began: Instant::now(),
+            began_unix_ms: SystemClock.now().get() as i64,
             addresses: addresses.into(),
             accounts: Mutex::default(),
             exercised: Mutex::default(),
@@ -127,12 +136,20 @@ impl Context {
             has_new_history: AtomicBool::new(false),
             readers_pause: Default::default(),
             topics_with_gaps: Mutex::default(),
+            purged_topics: Mutex::default(),
+            sleepers_wake: Default::default(),
+            segments: Mutex::default(),
             deletions: RwLock::default(),
         })
     }
 
     pub fn now(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Converts Unix milliseconds for the accounts. A protocol reports 0 for a time that the message lacks.
+    pub fn stamps(&self, times: &[(Stamp, i64)]) -> Vec<(Stamp, i64)> {
+        times.iter().filter(|(_, ms)| *ms > 0).map(|(stamp, ms)| (*stamp, ms - self.began_unix_ms)).collect()
     }
 
     pub fn has(&self, feature: Feature) -> bool {
@@ -186,6 +203,8 @@ pub struct Actor {
     pub tag: Option<&'static str>,
     pub credentials: Option<Credentials>,
     pub dice: Dice,
+    /// It causes no faults, and uses no optional feature.
+    pub is_plain: bool,
 }
 
 impl Actor {
@@ -201,6 +220,7 @@ impl Actor {
             protocol,
             topic,
             tag: None,
+            is_plain: false,
             credentials: has_users(&context.features).then_some(credentials),
         }
     }
@@ -231,7 +251,7 @@ impl Actor {
 
     /// Decides whether to use the feature this time.
     pub fn sometimes(&mut self, feature: Feature, percent: u64) -> bool {
-        self.dice.below(100) < percent && !self.is_calm() && self.context.uses(feature)
+        self.dice.below(100) < percent && !self.is_plain && !self.is_calm() && self.context.uses(feature)
     }
 
     pub fn log(&self, event: impl Into<String>) {

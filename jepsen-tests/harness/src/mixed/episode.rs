@@ -1,4 +1,4 @@
-//! One run: a cluster, its clients, the steps, and the wait until nothing is owed.
+//! One run: a cluster, its clients, the steps, and the reading of everything at the end.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use ledgermq_checkers::accounts::Fault;
-use ledgermq_cluster::{Cluster, ClusterPlan, Remoting};
+use ledgermq_cluster::{Cluster, ClusterPlan, Member, Remoting};
 use tokio::task::JoinSet;
 
+use super::ageing::{self, SEGMENT_BYTES};
 use super::clients::grpc::checking_producer;
 use super::context::{Context, READER, WRITER, has_users};
 use super::features::{Feature, Features};
 use super::identities::Identities;
 use super::operator::{Operator, schedule};
+use super::small_disks::SmallDisks;
 use super::{readers, writers};
 use crate::operate::site::{Shell, Site, administrator};
 
@@ -53,7 +55,8 @@ pub async fn run(
     dir: &Path,
 ) -> anyhow::Result<Arc<Context>> {
     let identities = Identities::new(features, [READER, WRITER], dir).await?;
-    let site = start(seed, features, settings, &identities.broker_settings, dir)?;
+    let mut disks = SmallDisks::default();
+    let site = start(seed, features, settings, &identities.broker_settings, dir, &mut disks)?;
     let context = Arc::new(Context::new(seed, features.clone(), identities, &site.cluster)?);
     let (mut renewing, shared) = (JoinSet::new(), Arc::clone(&context));
     renewing.spawn(async move { shared.identities.keep_renewing().await });
@@ -67,6 +70,8 @@ pub async fn run(
                 Feature::Archive,
                 Feature::FourThreads,
                 Feature::Roles,
+                Feature::SizeLimit,
+                Feature::SmallDisks,
             ]
             .into(),
         ),
@@ -77,6 +82,10 @@ pub async fn run(
     if let Err(error) = exercise(&mut operator, &context, settings).await {
         context.accounts.lock().report(Fault::Stalled, "the cluster", format!("{error:#}"));
     }
+    drop(operator);
+    if features.contains(&Feature::SmallDisks) && !context.accounts.lock().audit().violations.is_empty() {
+        disks.save()?;
+    }
     Ok(context)
 }
 
@@ -86,6 +95,7 @@ fn start(
     settings: &Settings,
     more: &[String],
     dir: &Path,
+    disks: &mut SmallDisks,
 ) -> anyhow::Result<Site> {
     // Each claimed port holds a file descriptor, and the previous run has ended.
     ledgermq_cluster::release_ports();
@@ -96,8 +106,9 @@ fn start(
         groups,
         auto_create_topics: false,
         worker_threads: if features.contains(&Feature::FourThreads) { 4 } else { 1 },
-        segment_size_bytes: 32 << 20,
-        broker_settings: [&BROKER_SETTINGS.map(str::to_owned), more].concat(),
+        segment_size_bytes: SEGMENT_BYTES,
+        broker_settings: [&BROKER_SETTINGS.map(str::to_owned), more, &ageing::broker_settings(features)]
+            .concat(),
         administrator: has_users(features).then(administrator),
         faulty_network,
         network_seed: seed,
@@ -119,6 +130,12 @@ fn start(
         plan.broker_settings.push(format!("archive.url={}", settings.archive(dir, 0)));
         plan.broker_settings.push("archive.check_interval_s=5".to_owned());
         plan.broker_settings.extend_from_slice(&settings.bucket_settings);
+    }
+    if features.contains(&Feature::SmallDisks) {
+        let bytes = ageing::disk_bytes(groups + u32::from(features.contains(&Feature::AddGroup)));
+        for node in 1..=plan.brokers {
+            disks.mount(dir.join(Member::Broker(node).to_string()), bytes)?;
+        }
     }
     plan.tolerate_pauses();
     let cluster = Cluster::start(plan).context(match faulty_network {
@@ -143,6 +160,7 @@ async fn exercise(
     context.topics().into_iter().for_each(|topic| writers::start(context, topic, &mut writing));
 
     let began = context.now();
+    operator.start_ballast(settings.duration / 5);
     for (at, feature) in schedule(context, settings.duration) {
         operator.wait((began + at).saturating_sub(context.now())).await?;
         operator.step(at, feature).await.with_context(|| format!("step {feature}"))?;
@@ -157,15 +175,7 @@ async fn exercise(
     let finished =
         operator.site.supervised(tokio::time::timeout(settings.timeout, writing.join_all())).await?;
     finished.context("a writer gets no acknowledgement")?;
-    let (mut fewest, mut progressed_at) = (usize::MAX, context.now());
-    while fewest > 0 && context.now() < progressed_at + settings.timeout {
-        operator.wait(Duration::from_secs(1)).await?;
-        let violations = context.accounts.lock().audit().violations;
-        let missing = violations.iter().filter(|violation| violation.fault == Fault::Missing).count();
-        if missing < fewest {
-            (fewest, progressed_at) = (missing, context.now());
-        }
-    }
+    operator.finish().await?;
     if has_users(&context.features) {
         // An export verifies the chain that all the leaders, restores and recoveries of this run have left.
         let export = operator.site.cluster.dir().join("audit.jsonl").display().to_string();
@@ -179,7 +189,10 @@ async fn wait_for_clients(site: &mut Site, context: &Context, since: Duration) -
     site.until("every client to make progress", async |_| {
         for (name, progress) in context.progress.lock().iter() {
             // A dead-letter topic exists only from its first message on.
-            if progress.succeeded_at < Some(since) && !name.contains(readers::DEAD_LETTER_ROLE) {
+            let is_idle = name.contains(readers::DEAD_LETTER_ROLE)
+                || name.contains(readers::LATE_ROLE)
+                || (name.contains(readers::SLEEPER_ROLE) && !since.is_zero());
+            if progress.succeeded_at < Some(since) && !is_idle {
                 bail!("{name} last failed {}", progress.last_error);
             }
         }

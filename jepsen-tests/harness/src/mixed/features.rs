@@ -46,6 +46,8 @@ pub enum Feature {
     Keys,
     /// Keys are deleted.
     Tombstones,
+    /// Kafka transactions write to the compacted topic, if there is one.
+    KeyTransactions,
     /// Compaction runs every second.
     Compaction,
     /// Retained MQTT messages.
@@ -70,6 +72,20 @@ pub enum Feature {
     Retries,
     /// Sends and acknowledgements are repeated seconds later.
     LateRequests,
+    /// After a purge, the writers send their last messages again with the same ids.
+    Resends,
+    /// Large messages that expire at once fill segments of one broker group, so that the other messages move.
+    Ballast,
+    /// The ballast is purged instead.
+    PurgedBallast,
+    /// The ballast is the values of a few keys in a compacted topic instead.
+    CompactedBallast,
+    /// The topics keep their messages for a year.
+    LongRetention,
+    /// The log of a broker group may have five segments, and the ballast fills seven.
+    SizeLimit,
+    /// Each disk is smaller than the ballast. Requires root.
+    SmallDisks,
     /// The cluster starts with two broker groups.
     TwoGroups,
     /// It starts with a third one.
@@ -104,12 +120,14 @@ pub enum Feature {
     Rebind,
     /// A consumer group is reset to the beginning or the end.
     Reset,
-    /// A consumer group skips a message of its backlog.
+    /// A consumer group skips messages of its backlog.
     Skip,
-    /// A topic with a backlog is searched and emptied.
+    /// A topic with a backlog is searched, and it or one of its queues is emptied.
     Purge,
     /// A topic has a retention of two seconds for a while.
     Retention,
+    /// Nobody consumes the dead letters. They are redriven, also at the end.
+    Redrives,
     /// A quota paces or rejects clients for a while.
     Quotas,
     /// Kafka's requests read the replicas, set a quota and, with users, deny writing for a while.
@@ -140,6 +158,8 @@ pub enum Feature {
     Freezes,
     /// A broker loses its disk.
     LostDisk,
+    /// The kept files of a broker are corrupted or deleted, and it becomes the leader.
+    KeptDamage,
     /// The links of a broker are slow. Requires root and /dev/net/tun.
     SlowLink,
 }
@@ -179,6 +199,11 @@ impl Feature {
             Tombstones | Compaction => &[Keys],
             Retained | Shares | Qos2 | Rebind => &[Mqtt],
             DeadLetters => &[Http],
+            Redrives => &[DeadLetters],
+            KeyTransactions => &[KafkaTransactions],
+            Resends => &[Purge],
+            SizeLimit | SmallDisks | KeptDamage => &[Ballast],
+            PurgedBallast | CompactedBallast => &[SizeLimit, SmallDisks],
             Spread => &[TwoGroups, AddGroup],
             ThreeGroups | OtherNodes => &[TwoGroups],
             RemoveGroup => &[ThreeGroups, AddGroup],
@@ -195,8 +220,11 @@ impl Feature {
     fn percent(self) -> u64 {
         match self {
             Grpc | Remoting | Kafka | Mqtt | Http | Recalls | Tombstones | Compaction => 70,
-            Spread | Rebind | RemoveGroup => 40,
-            Roles | Tokens | Certificates => 25,
+            Ballast => 100,
+            Resends => 80,
+            Redrives | KeyTransactions => 60,
+            Spread | Rebind | RemoveGroup | PurgedBallast | CompactedBallast => 40,
+            Roles | Tokens | Certificates | SizeLimit | SmallDisks => 25,
             _ if self.is_step() => 25,
             _ => 50,
         }

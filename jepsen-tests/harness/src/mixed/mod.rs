@@ -10,9 +10,11 @@
 //! | `writers`, `readers` | what the applications do, in any protocol |
 //! | `clients` | the protocols |
 //! | `operator` | administration and faults |
+//! | `ageing`, `small_disks` | the ballast that fills segments, and the limits that it meets |
 //! | `context` | the state that all of them share |
 //! | `report` | stories, totals and pairs |
 
+mod ageing;
 mod clients;
 mod context;
 mod episode;
@@ -21,6 +23,7 @@ mod identities;
 mod operator;
 mod readers;
 mod report;
+mod small_disks;
 mod writers;
 
 use std::path::{Path, PathBuf};
@@ -29,7 +32,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use ledgermq_checkers::accounts::Violation;
+use ledgermq_checkers::accounts::{EXCUSED_PERCENT_MAX, Violation};
 use ledgermq_common::output;
 use ledgermq_common::time_args::length_ms;
 use tokio::time::Instant;
@@ -37,6 +40,7 @@ use tokio::time::Instant;
 use self::episode::Settings;
 use self::features::{Feature, Features, list};
 use self::report::Pairs;
+use self::small_disks::SmallDisks;
 use super::run::{a_day_at_most, locked, random_seed};
 
 #[derive(Debug, Args)]
@@ -78,7 +82,7 @@ pub struct MixedArgs {
 }
 
 pub async fn run(
-    arguments: MixedArgs,
+    mut arguments: MixedArgs,
     stop: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<ExitCode> {
     tokio::select! {
@@ -116,25 +120,42 @@ impl MixedArgs {
         })
     }
 
-    async fn run_seeds(&self) -> anyhow::Result<ExitCode> {
+    async fn run_seeds(&mut self) -> anyhow::Result<ExitCode> {
         let (first, settings) = (self.seed.unwrap_or_else(random_seed), self.settings()?);
         self.features(first)?;
         let out =
             std::path::absolute(self.out.clone().unwrap_or_else(|| format!("chaos-mixed-{first}").into()))?;
         std::fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
         let _lock = locked(&out)?;
-        let (mut pairs, mut passed) = (Pairs::new(), 0);
+        let draws_small_disks = self.features.is_empty() && !self.without.contains(&Feature::SmallDisks);
+        if draws_small_disks && let Err(error) = SmallDisks::probe(&out) {
+            output::line(format_args!("no seed draws small-disks: {error:#}"))?;
+            self.without.push(Feature::SmallDisks);
+        }
+        let (mut pairs, mut passed, mut inconclusive) = (Pairs::new(), 0, 0);
         for seed in (0..self.seeds).map(|index| first.wrapping_add(index)) {
             let features = self.features(seed)?;
             output::line(format_args!("seed {seed}: {}", list(&features)))?;
             let dir = tempfile::Builder::new().prefix(&format!("seed-{seed}-")).tempdir_in(&out)?.keep();
             let context = episode::run(seed, &features, &settings, &dir).await?;
             let audit = context.accounts.lock().audit();
-            let verdict = if audit.violations.is_empty() { "passed" } else { "FAILED" };
+            let verdict = match (audit.violations.is_empty(), audit.is_conclusive()) {
+                (true, true) => "passed",
+                (true, false) => "INCONCLUSIVE",
+                (false, _) => "FAILED",
+            };
             output::line(format_args!("  {verdict} in {:.0?}: {}", context.now(), report::totals(&audit)))?;
+            output::line(format_args!("  segments: {}", context.segments.lock()))?;
             let Some(violation) = audit.violations.first() else {
-                passed += 1;
-                pairs.add(&context.exercised.lock());
+                if audit.is_conclusive() {
+                    passed += 1;
+                    pairs.add(&context.exercised.lock());
+                } else {
+                    inconclusive += 1;
+                    output::line(format_args!(
+                        "  at most {EXCUSED_PERCENT_MAX}% may be excused; use a longer --duration, or fewer steps that lose messages"
+                    ))?;
+                }
                 std::fs::remove_dir_all(&dir)?;
                 continue;
             };
@@ -149,7 +170,11 @@ impl MixedArgs {
             self.seeds,
             pairs.summary().join("\n")
         ))?;
-        Ok(if passed == self.seeds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(match self.seeds - passed {
+            0 => ExitCode::SUCCESS,
+            rest if rest == inconclusive => ExitCode::from(2),
+            _ => ExitCode::FAILURE,
+        })
     }
 
     /// Prints the command for the fewest features with which the same client had the same fault.

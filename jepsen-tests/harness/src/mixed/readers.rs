@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_checkers::accounts::{Order, Subscriber};
+use ledgermq_checkers::accounts::{Delivery, Order, Subscriber};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -18,8 +18,12 @@ use super::context::{Actor, Context, READER, Topic};
 use super::features::Feature::{self, Grpc, Http, Kafka, Mqtt, Remoting};
 
 pub const DEAD_LETTER_ROLE: &str = "dead-letters";
+/// A reader that begins at the start of a topic when its messages are old. A number follows.
+pub const LATE_ROLE: &str = "late";
+/// An MQTT session that is offline from the start of the run to its end, since a new one gets no old messages.
+pub const SLEEPER_ROLE: &str = "sleeper";
 /// The consumer group that has dead letters.
-const REJECTING_GROUP: &str = "http-reader-events";
+pub const REJECTING_GROUP: &str = "http-reader-events";
 
 /// Returns the consumer groups that lease the messages of the topic.
 pub fn lease_groups(context: &Context, topic: Topic) -> Vec<String> {
@@ -33,10 +37,9 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
         if protocol != Kafka && topic != Topic::Table && actor.sometimes(Feature::Filters, 50) {
             actor.tag = Some("red");
         }
-        let subscriber = Subscriber { name: actor.name.clone(), topic: topic.name(), tag: actor.tag, order };
-        (actor, context.accounts.lock().subscribe(subscriber))
+        subscribed(actor, order, None)
     };
-    let lease_order = if topic == Topic::Orders { Order::Key } else { Order::None };
+    let lease_order = lease_order(topic);
     if context.uses(Feature::Streams) {
         tasks.spawn(run(StreamReader::default(), subscribe(Grpc, READER, lease_order)));
     } else if context.has(Grpc) {
@@ -44,7 +47,10 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     }
     if context.has(Http) {
         let (actor, subscriber) = subscribe(Http, READER, lease_order);
-        if actor.name == REJECTING_GROUP && context.has(Feature::DeadLetters) {
+        if actor.name == REJECTING_GROUP
+            && context.has(Feature::DeadLetters)
+            && !context.has(Feature::Redrives)
+        {
             let collector = Actor::new(context, Http, DEAD_LETTER_ROLE, topic, READER);
             tasks.spawn(run(HttpReader::of_dead_letters(actor.name.clone()), (collector, subscriber)));
         }
@@ -67,6 +73,11 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     if topic.is_bound() && context.has(Mqtt) {
         tasks.spawn(run(MqttReader::default(), subscribe(Mqtt, READER, Order::Queue)));
     }
+    // A removal would wait for its backlog.
+    if topic.is_bound() && context.has(Mqtt) && !context.has(Feature::RemoveGroup) {
+        let actor = Actor { is_plain: true, ..Actor::new(context, Mqtt, SLEEPER_ROLE, topic, READER) };
+        tasks.spawn(run(MqttReader::default(), subscribed(actor, Order::Queue, None)));
+    }
     if topic.is_bound() && context.uses(Feature::Shares) {
         let (first, subscriber) = subscribe(Mqtt, "share", Order::None);
         let second = Actor { tag: first.tag, ..Actor::new(context, Mqtt, "share2", topic, READER) };
@@ -75,7 +86,63 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     }
 }
 
-async fn run(mut reader: impl Reader, (mut actor, subscriber): (Actor, usize)) {
+/// Starts a new consumer group of each protocol that has them. Returns their subscribers.
+pub fn start_late(context: &Arc<Context>, topic: Topic, role: &str, tasks: &mut JoinSet<()>) -> Vec<usize> {
+    let mut subscribers = Vec::new();
+    let mut subscribe = |protocol, order| {
+        let actor = Actor { is_plain: true, ..Actor::new(context, protocol, role, topic, READER) };
+        let (actor, subscriber) = subscribed(actor, order, Some(context.now()));
+        subscribers.push(subscriber);
+        (actor, subscriber)
+    };
+    if context.has(Grpc) {
+        tasks.spawn(run(SimpleReader::default(), subscribe(Grpc, lease_order(topic))));
+    }
+    if context.has(Http) {
+        tasks.spawn(run(HttpReader::default(), subscribe(Http, lease_order(topic))));
+    }
+    if context.has(Remoting) {
+        tasks.spawn(run(RemotingReader::default(), subscribe(Remoting, Order::Queue)));
+    }
+    if context.kafka_reads(topic) {
+        tasks.spawn(run(KafkaReader::default(), subscribe(Kafka, Order::Queue)));
+    }
+    subscribers
+}
+
+fn lease_order(topic: Topic) -> Order {
+    if topic == Topic::Orders { Order::Key } else { Order::None }
+}
+
+fn subscribed(actor: Actor, order: Order, reads_until: Option<Duration>) -> (Actor, usize) {
+    let subscriber = actor.context.accounts.lock().subscribe(Subscriber {
+        name: actor.name.clone(),
+        topic: actor.topic.name(),
+        tag: actor.tag,
+        order,
+        // The members of a share are not told.
+        is_told_of_gaps: actor.protocol == Mqtt && order != Order::None,
+        reads_until,
+        stopped_at: None,
+    });
+    (actor, subscriber)
+}
+
+/// A reader, and since when it may hold deliveries that it has not returned yet.
+struct Running<R> {
+    reader: R,
+    asked_at: Option<Duration>,
+}
+
+impl<R: Reader> Running<R> {
+    fn restart(&mut self) {
+        self.reader.restart();
+        self.asked_at = None;
+    }
+}
+
+async fn run(reader: impl Reader, (mut actor, subscriber): (Actor, usize)) {
+    let mut reader = Running { reader, asked_at: None };
     let context = Arc::clone(&actor.context);
     let (mut deletions, mut next_choice) = (0, Duration::MAX);
     loop {
@@ -101,14 +168,20 @@ async fn run(mut reader: impl Reader, (mut actor, subscriber): (Actor, usize)) {
             reader.restart();
         }
         match consume(&mut reader, &mut actor, subscriber).await {
-            Ok(0) => actor.succeeded(began),
+            Ok(0) => {
+                actor.succeeded(began);
+                if actor.name.contains(SLEEPER_ROLE) && !*context.sleepers_wake.borrow() {
+                    reader.restart();
+                    drop(context.sleepers_wake.subscribe().wait_for(|wakes| *wakes).await);
+                }
+            }
             Ok(_) => {
                 actor.succeeded(began);
                 next_choice = next_choice.min(began + Duration::from_secs(1));
             }
             Err(error) => {
                 actor.failed(&error);
-                reader.disconnect();
+                reader.reader.disconnect();
                 sleep(AFTER_ERROR).await;
             }
         }
@@ -116,8 +189,15 @@ async fn run(mut reader: impl Reader, (mut actor, subscriber): (Actor, usize)) {
 }
 
 /// Returns the number of deliveries.
-async fn consume(reader: &mut impl Reader, actor: &mut Actor, subscriber: usize) -> anyhow::Result<usize> {
-    let deliveries = attempt(reader.poll(actor)).await?;
+async fn consume<R: Reader>(
+    running: &mut Running<R>,
+    actor: &mut Actor,
+    subscriber: usize,
+) -> anyhow::Result<usize> {
+    let context = Arc::clone(&actor.context);
+    let asked_at = running.asked_at.filter(|_| R::IS_BUFFERED).unwrap_or(context.now());
+    running.asked_at = Some(asked_at);
+    let deliveries = attempt(running.reader.poll(actor)).await?;
     let count = deliveries.len();
     let settlement = if count == 0 {
         return Ok(0);
@@ -131,16 +211,21 @@ async fn consume(reader: &mut impl Reader, actor: &mut Actor, subscriber: usize)
         Some(Settlement::Ack)
     };
     let is_consumed = settlement == Some(Settlement::Ack);
-    for mut delivery in deliveries {
-        delivery.position.take_if(|_| !is_consumed);
-        actor.context.accounts.lock().deliver(subscriber, delivery, is_consumed, actor.context.now());
+    let is_given_up = settlement == Some(Settlement::DeadLetter);
+    let mut receipts = Vec::new();
+    for delivery in deliveries {
+        let position = delivery.position.filter(|_| is_consumed);
+        let delivery = Delivery { position, asked_at, is_given_up, ..delivery };
+        receipts.extend(context.accounts.lock().deliver(subscriber, delivery, is_consumed, context.now()));
     }
-    match settlement {
-        Some(settlement) => attempt(reader.settle(actor, settlement)).await?,
-        None => {
-            actor.log("drops its connection");
-            reader.restart();
-        }
+    let Some(settlement) = settlement else {
+        actor.log("drops its connection");
+        running.restart();
+        return Ok(count);
+    };
+    attempt(running.reader.settle(actor, settlement)).await?;
+    if matches!(actor.protocol, Grpc | Http) && settlement != Settlement::Nack {
+        receipts.into_iter().for_each(|receipt| context.accounts.lock().confirm(receipt, context.now()));
     }
     Ok(count)
 }

@@ -12,7 +12,12 @@ const PAIRS_SHOWN: usize = 20;
 
 pub fn totals(audit: &Audit) -> String {
     let ended: String = audit.ended.iter().map(|(reason, count)| format!(", {reason:?} {count}")).collect();
-    format!("{} messages acknowledged; by subscriber: consumed {}{ended}", audit.acknowledged, audit.consumed)
+    format!(
+        "{} messages acknowledged; by subscriber: consumed {}{ended}; {}% excused",
+        audit.acknowledged,
+        audit.consumed,
+        audit.excused_percent()
+    )
 }
 
 /// One line for each fault and client, and the story of the first message of each fault.

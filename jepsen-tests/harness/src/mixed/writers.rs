@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledgermq_checkers::accounts::{Message, Outcome, Reason};
+use ledgermq_checkers::accounts::{Envelope, Message, Outcome, Reason, Stamp};
 use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -14,10 +14,12 @@ use super::clients::http::HttpWriter;
 use super::clients::kafka::{KafkaWriter, TransactionalWriter};
 use super::clients::mqtt::{self, MqttWriter};
 use super::clients::remoting::RemotingWriter;
-use super::clients::{AFTER_ERROR, Decision, Request, Writer, attempt};
+use super::clients::{AFTER_ERROR, Decision, PROPERTY, Request, Writer, attempt};
 use super::context::{Actor, Context, Topic, WRITER};
 use super::features::Feature::{self, Grpc, Http, Kafka, Mqtt, Remoting};
 
+/// A body continues with the number of its message and a space.
+pub const BODY_PREFIX: &str = "message ";
 const DELAY: Duration = Duration::from_secs(2);
 /// Between the broker's clock and this process's.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(50);
@@ -25,6 +27,10 @@ const RETRY_FOR: Duration = Duration::from_secs(10);
 const LATE_BY: Duration = Duration::from_secs(3);
 /// A send of this many messages is deduplicated only as a whole.
 const LARGE_BATCH: u64 = 16;
+/// A born time that the application chooses is this old, so that no store time can pass for it.
+const BORN_BEFORE_MS: i64 = 3_600_000;
+/// How many requests a writer sends again after a purge.
+const RESENDS: usize = 4;
 
 /// Each task ends with its first acknowledged send after the steps are over.
 pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
@@ -46,7 +52,12 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
         };
         context.exercised.lock().extend(topic.feature());
     }
-    if topic == Topic::Events && context.uses(Feature::KafkaTransactions) {
+    let has_transactions = match topic {
+        Topic::Events => context.uses(Feature::KafkaTransactions),
+        Topic::Table => context.uses(Feature::KeyTransactions),
+        _ => false,
+    };
+    if has_transactions {
         tasks.spawn(run::<TransactionalWriter>(
             Actor::new(context, Kafka, "transactions", topic, WRITER),
             true,
@@ -56,9 +67,19 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
 
 async fn run<W: Writer>(actor: Actor, is_transactional: bool) {
     let (writer, sdk, late) = (W::default(), Sdk::default(), VecDeque::new());
-    let mut application = Application { actor, writer, sdk, is_transactional, keys: [0, 1, 2], late };
+    let mut application = Application {
+        actor,
+        writer,
+        sdk,
+        is_transactional,
+        keys: [0, 1, 2],
+        late,
+        recent: VecDeque::new(),
+        purges: 0,
+    };
     loop {
         sleep(Duration::from_millis(100 + application.actor.dice.below(400))).await;
+        application.resend_after_purge().await;
         let (is_last, began) = (application.actor.is_calm(), application.actor.context.now());
         let request = application.new_request();
         let is_acknowledged = match is_transactional {
@@ -84,6 +105,10 @@ struct Application<W> {
     keys: [usize; 3],
     /// Acknowledged requests, and when to repeat them.
     late: VecDeque<(Duration, Request)>,
+    /// The last acknowledged requests whose messages have ids.
+    recent: VecDeque<Request>,
+    /// The purges of its topic that it knows of.
+    purges: usize,
 }
 
 impl<W: Writer> Application<W> {
@@ -110,6 +135,7 @@ impl<W: Writer> Application<W> {
             tag: ["red", "blue"][key % 2],
             messages: Vec::new(),
             deliver_at: (topic == Topic::Timers).then(delivery_time),
+            born_ms: SystemClock.now().get() as i64 - BORN_BEFORE_MS,
             is_compressed: matches!(protocol, Kafka | Remoting) && actor.sometimes(Feature::Compression, 40),
             is_auto_batched,
         };
@@ -117,7 +143,15 @@ impl<W: Writer> Application<W> {
             true => (0..=u8::MAX).collect(),
             false => "payé 支付 ".repeat(actor.dice.below(20) as usize).into_bytes(),
         };
+        let chosen = [(Stamp::Born, request.born_ms), (Stamp::Record, request.born_ms)];
+        let envelope = Envelope {
+            key: Some(if protocol == Mqtt { mqtt::name(actor, &request) } else { request.key.clone() }),
+            tag: (!is_tombstone).then(|| request.tag.to_owned()),
+            properties: None,
+            stamps: if matches!(protocol, Kafka | Remoting) { context.stamps(&chosen) } else { Vec::new() },
+        };
         let message = Message {
+            envelope,
             topic: topic.name(),
             writer: actor.name.clone(),
             key: request.key.clone(),
@@ -128,7 +162,13 @@ impl<W: Writer> Application<W> {
                 Topic::Timers | Topic::Payments => false,
             },
             is_idempotent: protocol != Mqtt || context.has(Feature::Qos2),
-            is_compactable: topic == Topic::Table && context.has(Feature::Compaction),
+            has_id: matches!(protocol, Grpc | Http | Remoting) && !is_auto_batched,
+            is_held: matches!(topic, Topic::Timers | Topic::Payments),
+            // Otherwise every value is in the head of its queue, which only a lack of space shortens.
+            is_compactable: topic == Topic::Table
+                && [Feature::Compaction, Feature::SizeLimit, Feature::SmallDisks]
+                    .iter()
+                    .any(|it| context.has(*it)),
             sent_at,
             visible_from: match topic {
                 _ if self.is_transactional => Duration::MAX,
@@ -139,9 +179,15 @@ impl<W: Writer> Application<W> {
         };
         let mut accounts = context.accounts.lock();
         for _ in 0..count {
-            let number = format!("message {} ", accounts.next_number());
-            let body = if is_tombstone { Vec::new() } else { [number.as_bytes(), &filler].concat() };
-            request.messages.push((accounts.send(Message { body: body.clone(), ..message.clone() }), body));
+            let (number, mut message) = (accounts.next_number(), message.clone());
+            if !is_tombstone {
+                message.body = [format!("{BODY_PREFIX}{number} ").as_bytes(), &filler].concat();
+                // MQTT 3.1.1 has no properties.
+                let property = (protocol != Mqtt).then(|| (PROPERTY.to_owned(), number.to_string()));
+                message.envelope.properties = Some(property.into_iter().collect());
+            }
+            request.messages.push((number, message.body.clone()));
+            accounts.send(message);
         }
         request
     }
@@ -179,10 +225,25 @@ impl<W: Writer> Application<W> {
             self.repeat(&old).await;
         }
         self.look_up(&request).await;
+        if self.actor.context.accounts.lock().message(request.messages[0].0).has_id {
+            self.recent.truncate(RESENDS - 1);
+            self.recent.push_front(request.clone());
+        }
         if self.writer.can_repeat(&request) && self.actor.sometimes(Feature::LateRequests, 30) {
             self.late.push_back((now + LATE_BY, request));
         }
         true
+    }
+
+    /// Loads an emptied topic again, as the manual allows.
+    async fn resend_after_purge(&mut self) {
+        let context = Arc::clone(&self.actor.context);
+        let purges = context.purged_topics.lock().iter().filter(|topic| **topic == self.actor.topic).count();
+        if std::mem::replace(&mut self.purges, purges) < purges && context.uses(Feature::Resends) {
+            while let Some(request) = self.recent.pop_back() {
+                self.repeat(&request).await;
+            }
+        }
     }
 
     async fn recall(&mut self, mut request: Request) {
@@ -230,7 +291,9 @@ impl<W: Writer> Application<W> {
 
     async fn look_up(&mut self, request: &Request) {
         let actor = &mut self.actor;
-        let found = if actor.topic == Topic::Table && actor.sometimes(Feature::Keys, 50) {
+        // A read by key sees nothing behind an open transaction.
+        let is_current = actor.topic == Topic::Table && !actor.context.has(Feature::KeyTransactions);
+        let found = if is_current && actor.sometimes(Feature::Keys, 50) {
             attempt(self.sdk.latest(actor, &request.key)).await
         } else if actor.protocol == Mqtt && actor.sometimes(Feature::Retained, 20) {
             attempt(mqtt::retained(actor, request)).await
@@ -258,7 +321,7 @@ impl<W: Writer> Application<W> {
         true
     }
 
-    /// Repeats an acknowledged send through any node. Its result does not change what is owed.
+    /// Repeats an acknowledged send through any node. It changes what is owed only after a purge.
     async fn repeat(&mut self, request: &Request) {
         if self.writer.can_repeat(request) {
             let (first, count) = (request.messages[0].0, request.messages.len());
@@ -273,7 +336,11 @@ impl<W: Writer> Application<W> {
         let context = Arc::clone(&self.actor.context);
         let _guard =
             if self.actor.topic == Topic::Table { Some(context.deletions.read().await) } else { None };
+        let began = context.now();
         let result = attempt(self.writer.send(&mut self.actor, request)).await;
+        for (number, _) in &request.messages {
+            context.accounts.lock().attempt(*number, began, result.is_ok().then(|| context.now()));
+        }
         self.has_succeeded(result)
     }
 

@@ -62,7 +62,7 @@ fn numbered(dir: &Path, prefix: &str, suffix: &str) -> anyhow::Result<Vec<(u64, 
     Ok(list(dir)?.into_iter().filter_map(|path| Some((number(&path)?, path))).collect())
 }
 
-fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
     paths.sort();
@@ -77,9 +77,12 @@ pub fn flip_bit(path: &Path, at: u64) -> anyhow::Result<()> {
 
 /// The position of the first occurrence of `text` in the file.
 pub fn find(path: &Path, text: &str) -> anyhow::Result<Option<u64>> {
-    let bytes = fs::read(path)?;
+    Ok(position(&fs::read(path)?, text).map(|at| at as u64))
+}
+
+pub fn position(bytes: &[u8], text: &str) -> Option<usize> {
     // A search in Rust takes seconds per segment in a debug build.
     // SAFETY: both pointers are valid for the lengths that are passed with them.
     let found = unsafe { libc::memmem(bytes.as_ptr().cast(), bytes.len(), text.as_ptr().cast(), text.len()) };
-    Ok((!found.is_null()).then(|| (found.addr() - bytes.as_ptr().addr()) as u64))
+    (!found.is_null()).then(|| found.addr() - bytes.as_ptr().addr())
 }

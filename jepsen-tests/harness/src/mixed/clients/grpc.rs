@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::{OptionFuture, try_join_all};
-use ledgermq_checkers::accounts::{self, Delivery};
+use ledgermq_checkers::accounts::{self, Delivery, Envelope, Stamp};
 use ledgermq_client::{
     Client, ConsumerOptions, Message, MessageStream, Outcome, Producer, ReceivedHalf, ReceivedMessage,
     SimpleConsumer, Transaction, TransactionalProducer,
 };
 use tokio::time::timeout;
 
-use super::{Decision, HOLD, LEASE, POLL, Reader, Request, Settlement, Writer, message_id};
+use super::{
+    Decision, HOLD, LEASE, POLL, PROPERTY, Reader, Request, Settlement, Writer, message_id, user_properties,
+};
 use crate::mixed::context::{Actor, Context, Topic};
 use crate::mixed::features::Feature;
 
@@ -76,7 +78,10 @@ impl Writer for GrpcWriter {
         for (number, body) in &request.messages {
             let mut message = match body.is_empty() {
                 true => Message::tombstone(topic.name(), &request.key),
-                false => Message::new(topic.name(), body.clone()).key(&request.key).tag(request.tag),
+                false => Message::new(topic.name(), body.clone())
+                    .key(&request.key)
+                    .tag(request.tag)
+                    .property(PROPERTY, number.to_string()),
             };
             message.id = (!request.is_auto_batched).then(|| message_id(*number));
             message.message_group = (topic == Topic::Orders).then(|| request.key.clone());
@@ -100,7 +105,7 @@ impl Writer for GrpcWriter {
             producer.close().await?;
         } else {
             let producer = self.producer.get_or_insert_with(|| client.producer());
-            let retried = OptionFuture::from(retry.map(|retry| producer.send(retry)));
+            let retried = OptionFuture::from(retry.map(|retry| repeat(producer, retry, &actor.context)));
             let mut receipts = tokio::join!(producer.send_many(messages), retried).0?;
             self.recall_handle = receipts.pop().context("no receipt")?.recall_handle;
             self.last_in_order = single.filter(|_| topic == Topic::Orders);
@@ -127,9 +132,29 @@ impl Writer for GrpcWriter {
     fn disconnect(&mut self) {}
 }
 
-fn delivery(message: &ReceivedMessage) -> Delivery {
+/// Sends a message again that the application has numbered by its id.
+async fn repeat(producer: &Producer, message: Message, context: &Context) {
+    let number = message.id.as_deref().and_then(|id| usize::from_str_radix(id, 16).ok());
+    let began = context.now();
+    let acknowledged_at = producer.send(message).await.ok().map(|_| context.now());
+    if let Some(number) = number {
+        context.accounts.lock().attempt(number, began, acknowledged_at);
+    }
+}
+
+fn delivery(context: &Context, message: &ReceivedMessage) -> Delivery {
     let position = format!("{}:{}:{}", message.broker, message.queue_id, message.queue_offset);
-    Delivery { body: message.body.to_vec(), key: message.keys.join(" "), position: Some(position) }
+    let (key, properties) = (message.keys.join(" "), message.properties.iter());
+    let envelope = Envelope {
+        key: Some(key.clone()),
+        tag: Some(message.tag.clone().unwrap_or_default()),
+        properties: Some(user_properties(properties.map(|(name, value)| (name.as_str(), value.as_str())))),
+        stamps: context.stamps(&[
+            (Stamp::Born, message.born_timestamp_ms as i64),
+            (Stamp::Stored, message.store_timestamp_ms as i64),
+        ]),
+    };
+    Delivery { body: message.body.to_vec(), key, position: Some(position), envelope, ..Delivery::default() }
 }
 
 #[derive(Default)]
@@ -158,7 +183,7 @@ impl Reader for SimpleReader {
         } else {
             consumer.receive(32).await?
         };
-        Ok(self.held.iter().map(delivery).collect())
+        Ok(self.held.iter().map(|message| delivery(&actor.context, message)).collect())
     }
 
     /// A rejected message returns when its lease ends.
@@ -181,6 +206,8 @@ pub struct StreamReader {
 }
 
 impl Reader for StreamReader {
+    const IS_BUFFERED: bool = true;
+
     async fn poll(&mut self, actor: &mut Actor) -> anyhow::Result<Vec<Delivery>> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
@@ -196,7 +223,7 @@ impl Reader for StreamReader {
             wait = Duration::ZERO;
         }
         self.held = held;
-        Ok(self.held.iter().map(|message| delivery(message)).collect())
+        Ok(self.held.iter().map(|message| delivery(&actor.context, message)).collect())
     }
 
     async fn settle(&mut self, _: &mut Actor, how: Settlement) -> anyhow::Result<()> {

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::Method;
 use hyper::client::conn::http1::SendRequest;
-use ledgermq_checkers::accounts::Delivery;
+use ledgermq_checkers::accounts::{Delivery, Envelope, Stamp};
 use serde_json::{Value, json};
 
-use super::{Decision, HOLD, LEASE, POLL, Reader, Request, Settlement, Writer, message_id};
+use super::{
+    Decision, HOLD, LEASE, POLL, PROPERTY, Reader, Request, Settlement, Writer, message_id, user_properties,
+};
 use crate::http_client::connect;
 use crate::mixed::context::{Actor, Topic};
 use crate::mixed::features::Feature;
@@ -86,14 +88,19 @@ impl Writer for HttpWriter {
                     (Topic::Payments, _) => "&half=true".to_owned(),
                     _ => String::new(),
                 };
-                let path = format!("topics/{topic}/messages?key={key}&tag={tag}{option}");
+                let path = format!(
+                    "topics/{topic}/messages?key={key}&tag={tag}&property.{PROPERTY}={number}{option}"
+                );
                 self.connection.call(actor, Method::POST, &path, Some(*number), body.clone()).await?
             }
             batch => {
                 let group = (actor.topic == Topic::Orders).then_some(key);
                 let messages = Value::from_iter(batch.iter().map(|(number, body)| {
                     let (id, body) = (message_id(*number), STANDARD.encode(body));
-                    json!({"message_id": id, "body_base64": body, "keys": [key], "tag": tag, "message_group": group})
+                    json!({
+                        "message_id": id, "body_base64": body, "keys": [key], "tag": tag, "message_group": group,
+                        "properties": {PROPERTY: number.to_string()},
+                    })
                 }));
                 self.connection
                     .post(actor, &format!("topics/{topic}/batch"), json!({"messages": messages}))
@@ -158,13 +165,30 @@ impl Reader for HttpReader {
         for message in messages {
             let position =
                 format!("{}:{}:{}", text(&message["broker_group"]), message["queue"], message["offset"]);
+            let keys = Vec::from_iter(message["keys"].as_array().into_iter().flatten().map(text)).join(" ");
+            let properties = message["properties"].as_object().into_iter().flatten();
+            let time = |field: &str| message[field].as_i64().unwrap_or(0);
+            // A dead letter has a store time of its own.
+            let stored_ms = if self.dead_letters_of.is_none() { time("stored_at_ms") } else { 0 };
+            let envelope = Envelope {
+                key: Some(keys.clone()),
+                tag: Some(text(&message["tag"]).to_owned()),
+                properties: Some(user_properties(
+                    properties.map(|(name, value)| (name.as_str(), text(value))),
+                )),
+                stamps: actor
+                    .context
+                    .stamps(&[(Stamp::Born, time("born_at_ms")), (Stamp::Stored, stored_ms)]),
+            };
             deliveries.push(Delivery {
                 body: match message["body"].as_str() {
                     Some(body) => body.into(),
                     None => STANDARD.decode(text(&message["body_base64"]))?,
                 },
-                key: text(&message["keys"][0]).to_owned(),
+                key: keys,
                 position: self.dead_letters_of.is_none().then_some(position),
+                envelope,
+                ..Delivery::default()
             });
         }
         Ok(deliveries)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use bytes::{Buf as _, Bytes};
-use ledgermq_checkers::accounts::{Delivery, Outcome, Reason};
+use ledgermq_checkers::accounts::{Delivery, Envelope, Outcome, Reason, Stamp};
 use ledgermq_client::Credentials;
 use ledgermq_kafka::{self as wire, ErrorCode, decode_response, encode_request};
 use ledgermq_records::{Batch, BatchBuilder, BatchHeader, Codec, Producer};
@@ -12,12 +12,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::kafka_group::Membership;
-use super::{Decision, HOLD, LEASE, POLL, Reader, Request, Settlement, Writer, now_ms};
-use crate::mixed::context::Actor;
+use super::{Decision, HOLD, LEASE, POLL, PROPERTY, Reader, Request, Settlement, Writer, user_properties};
+use crate::mixed::context::{Actor, Context};
 use crate::mixed::features::Feature;
 
 /// The position of the leader epoch in a batch.
 const EPOCH_AT: usize = 12;
+const TAG_HEADER: &str = "rmq.tag";
 const RETRIABLE: [ErrorCode; 2] = [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::REQUEST_TIMED_OUT];
 
 /// Builds a message of the protocol. The fields that are not named have their defaults.
@@ -153,14 +154,15 @@ impl KafkaWriter {
             }
         };
         let mut builder = BatchBuilder::with_capacity(0);
-        for ((_, body), delta) in request.messages.iter().zip(0..) {
+        for ((number, body), delta) in request.messages.iter().zip(0..) {
+            let number = number.to_string();
             let (key, value) = (request.key.as_bytes(), Some(&body[..]).filter(|body| !body.is_empty()));
             builder.push(
                 delta,
-                now_ms(),
+                request.born_ms,
                 Some(key),
                 value,
-                [("rmq.tag", Some(request.tag.as_bytes()))].into_iter(),
+                [(TAG_HEADER, Some(request.tag.as_bytes())), (PROPERTY, Some(number.as_bytes()))].into_iter(),
             );
         }
         let partition = self.partition_of_key[&request.key];
@@ -451,7 +453,7 @@ impl Reader for KafkaReader {
             } else {
                 check("Fetch", data.error_code)?;
                 let position = self.positions.get(&index).context("the response has another partition")?;
-                read_committed(data, *position, &mut deliveries)?
+                read_committed(&actor.context, data, *position, &mut deliveries)?
             };
             if deliveries.len() > before {
                 self.fetched.push((index, next));
@@ -495,6 +497,7 @@ impl Reader for KafkaReader {
 
 /// Drops markers and aborted records as Kafka's consumers do. Returns the position after the batches.
 fn read_committed(
+    context: &Context,
     data: wire::FetchPartitionData,
     mut position: Position,
     deliveries: &mut Vec<Delivery>,
@@ -514,10 +517,25 @@ fn read_committed(
         } else if !(header.is_transactional && aborting.contains(&header.producer.id)) {
             batch.walk(|record| {
                 let offset = header.base_offset + i64::from(record.offset_delta);
-                deliveries.extend((offset >= position.offset).then(|| Delivery {
-                    body: record.value.unwrap_or_default().to_vec(),
-                    key: String::from_utf8_lossy(record.key.unwrap_or_default()).into_owned(),
-                    position: Some(format!("{}:{offset}", data.partition_index)),
+                deliveries.extend((offset >= position.offset).then(|| {
+                    let key = String::from_utf8_lossy(record.key.unwrap_or_default()).into_owned();
+                    let headers = Vec::from_iter(record.headers.map(|(name, value)| {
+                        (name, std::str::from_utf8(value.unwrap_or_default()).unwrap_or("not UTF-8"))
+                    }));
+                    let tag = headers.iter().find(|(name, _)| *name == TAG_HEADER).map_or("", |(_, tag)| tag);
+                    let envelope = Envelope {
+                        key: Some(key.clone()),
+                        tag: Some(tag.to_owned()),
+                        properties: Some(user_properties(headers)),
+                        stamps: context.stamps(&[(Stamp::Record, record.timestamp)]),
+                    };
+                    Delivery {
+                        body: record.value.unwrap_or_default().to_vec(),
+                        key,
+                        position: Some(format!("{}:{offset}", data.partition_index)),
+                        envelope,
+                        ..Delivery::default()
+                    }
                 }));
             })?;
         }

@@ -8,11 +8,12 @@ pub mod kafka_group;
 pub mod mqtt;
 pub mod remoting;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use ledgermq_checkers::accounts::Delivery;
-use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
+use ledgermq_common::clock::UnixMillis;
 
 use super::context::Actor;
 
@@ -23,6 +24,8 @@ const HOLD: Duration = Duration::from_secs(3);
 const LEASE: Duration = Duration::from_secs(10);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 pub const AFTER_ERROR: Duration = Duration::from_millis(300);
+/// The user property that has the number of the message.
+pub const PROPERTY: &str = "app_number";
 
 /// The messages of one send.
 #[derive(Clone)]
@@ -32,6 +35,8 @@ pub struct Request {
     /// Numbers and bodies. A tombstone has an empty body, and is sent alone.
     pub messages: Vec<(usize, Vec<u8>)>,
     pub deliver_at: Option<UnixMillis>,
+    /// In Unix milliseconds, for the protocols that let the application choose it.
+    pub born_ms: i64,
     pub is_compressed: bool,
     /// The SDK combines the messages and chooses their ids.
     pub is_auto_batched: bool,
@@ -78,6 +83,9 @@ pub enum Settlement {
 }
 
 pub trait Reader: Send + 'static {
+    /// A poll may return what the broker sent before it began.
+    const IS_BUFFERED: bool = false;
+
     fn poll(&mut self, actor: &mut Actor) -> impl Future<Output = anyhow::Result<Vec<Delivery>>> + Send;
 
     /// Applies to all deliveries of the last poll.
@@ -103,6 +111,8 @@ fn message_id(number: usize) -> String {
     format!("{number:032X}")
 }
 
-fn now_ms() -> i64 {
-    SystemClock.now().get() as i64
+/// Leaves out the properties that brokers and SDKs add.
+fn user_properties<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
+    let own = all.into_iter().filter(|(name, _)| name.starts_with("app_"));
+    own.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use ledgermq_bench::mqtt::{Connection, Target};
-use ledgermq_checkers::accounts::{Change, Clients, Delivery, Effect, Fault, Reason};
+use ledgermq_checkers::accounts::{Change, Clients, Delivery, Effect, Envelope, Fault};
 use ledgermq_mqtt::{Ack, Filter, Packet, Publish, Qos, Subscribe};
 use tokio::time::timeout;
 
@@ -27,7 +27,7 @@ fn qos(actor: &Actor) -> Qos {
     if actor.context.uses(Feature::Qos2) { Qos::ExactlyOnce } else { Qos::AtLeastOnce }
 }
 
-fn name(actor: &Actor, request: &Request) -> String {
+pub fn name(actor: &Actor, request: &Request) -> String {
     format!("{}/{}/{}", actor.topic.name(), request.tag, request.key)
 }
 
@@ -132,13 +132,13 @@ impl MqttReader {
         Ok(connection)
     }
 
-    /// Session Present 0 reports a gap. After a recovery it only resets the packet ids, and the backlog stays owed.
+    /// Session Present 0 reports a gap, or a recovery. It resets the packet ids, and the rest of the backlog stays owed.
     fn account_for_lost_session(&self, actor: &Actor) {
         actor.log("has subscribed again after Session Present 0");
         let (context, name) = (&actor.context, self.share.as_ref().unwrap_or(&actor.name));
         let mut accounts = context.accounts.lock();
         if context.topics_with_gaps.lock().contains(&actor.topic) {
-            let change = Change::new(Effect::Ends(Reason::SessionEnded), None, Duration::ZERO..context.now());
+            let change = Change::new(Effect::ReportsGap, None, context.now()..context.now());
             accounts.change(Change { subscribers: Clients::Only(name.clone()), ..change });
         } else if !context.has_new_history.load(Ordering::Relaxed) {
             accounts.report(Fault::SessionLost, name, format!("at {:.3?}", context.now()));
@@ -147,6 +147,8 @@ impl MqttReader {
 }
 
 impl Reader for MqttReader {
+    const IS_BUFFERED: bool = true;
+
     async fn poll(&mut self, actor: &mut Actor) -> anyhow::Result<Vec<Delivery>> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -197,6 +199,13 @@ impl Reader for MqttReader {
             body: publish.payload.to_vec(),
             key: publish.topic.clone(),
             position: (publish.qos == Qos::ExactlyOnce).then(|| format!("delivery {count}")),
+            envelope: Envelope {
+                // The messages of other protocols have the name `TOPIC/TAG`.
+                key: (publish.topic.split('/').count() > 2).then(|| publish.topic.clone()),
+                tag: Some(publish.topic.split('/').nth(1).unwrap_or_default().to_owned()),
+                ..Envelope::default()
+            },
+            ..Delivery::default()
         });
         Ok(deliveries.collect())
     }

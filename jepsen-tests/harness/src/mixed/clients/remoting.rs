@@ -6,7 +6,7 @@ use std::io::Read as _;
 use anyhow::{Context as _, ensure};
 use bytes::BytesMut;
 use flate2::read::{ZlibDecoder, ZlibEncoder};
-use ledgermq_checkers::accounts::Delivery;
+use ledgermq_checkers::accounts::{Delivery, Envelope, Stamp};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::Frame;
 use ledgermq_remoting::headers::{
@@ -17,7 +17,7 @@ use ledgermq_remoting::record::batch::BatchMessage;
 use ledgermq_remoting::record::{Properties, SysFlag, records};
 use ledgermq_remoting_client::cluster::{Cluster, Queue};
 
-use super::{HOLD, POLL, Reader, Request, Settlement, Writer, message_id, now_ms};
+use super::{HOLD, POLL, PROPERTY, Reader, Request, Settlement, Writer, message_id, user_properties};
 use crate::mixed::context::Actor;
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ impl Writer for RemotingWriter {
             default_topic: "TBW102".to_owned(),
             default_topic_queues: 4,
             queue_id: queue.id,
-            born_ms: now_ms(),
+            born_ms: request.born_ms,
             ..SendRequest::default()
         };
         let mut frame = if let [(number, body)] = &request.messages[..] {
@@ -102,6 +102,7 @@ fn properties(request: &Request, number: usize, body: &[u8]) -> anyhow::Result<P
     properties.set(Properties::UNIQUE_KEY, &message_id(number))?;
     properties.set(Properties::KEYS, &request.key)?;
     properties.set(Properties::TAGS, request.tag)?;
+    properties.set(PROPERTY, &number.to_string())?;
     properties.set("LEDGERMQ_IDEMPOTENT", "true")?;
     if body.is_empty() {
         properties.set("ledgermq.null_body", "true")?;
@@ -191,10 +192,20 @@ impl Reader for RemotingReader {
                     body = record.body.to_vec();
                 }
                 let key = record.properties.get(Properties::KEYS).unwrap_or_default().to_owned();
+                let envelope = Envelope {
+                    key: Some(key.clone()),
+                    tag: Some(record.properties.get(Properties::TAGS).unwrap_or_default().to_owned()),
+                    properties: Some(user_properties(record.properties.iter())),
+                    stamps: actor
+                        .context
+                        .stamps(&[(Stamp::Born, record.born_ms), (Stamp::Stored, record.store_ms)]),
+                };
                 deliveries.push(Delivery {
                     body,
                     key,
                     position: Some(format!("{queue}:{}", record.queue_offset)),
+                    envelope,
+                    ..Delivery::default()
                 });
             }
             self.pulled.push((queue, next));

@@ -1,6 +1,9 @@
 //! The steps of a run: administration by the command line, and faults. Each enters its documented effect in the
 //! accounts.
 
+mod deletions;
+mod old_data;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,14 +13,15 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use ledgermq_checkers::accounts::{Change, Clients, Effect, Reason};
 use ledgermq_client::Client;
+use ledgermq_client::proto::admin::ResolveTransactionRequest;
 use ledgermq_client::proto::admin::resolve_transaction_request::Action;
 use ledgermq_client::proto::admin::transaction_conflict::Kind;
-use ledgermq_client::proto::admin::{ResolveTransactionRequest, ShowConsumerLagRequest};
 use ledgermq_cluster::Member::Broker;
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_faultnet::{Dice, Link};
 use tokio::time::sleep;
 
+use super::ageing::Ballast;
 use super::clients::kafka_admin::KafkaAdmin;
 use super::context::{Context, READER, Topic, WRITER, has_roles, has_users, password};
 use super::episode::Settings;
@@ -31,7 +35,7 @@ use crate::operate::site::{Site, administrator, group_name};
 const HOLD: Duration = Duration::from_millis(2_500);
 /// For a change of a user to reach every node.
 const PROPAGATION: Duration = Duration::from_secs(1);
-const SHORT_RETENTION: Duration = Duration::from_secs(2);
+const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 /// Longer than any writer repeats a send.
 const RETRY_WINDOW: Duration = Duration::from_secs(15);
 /// What a restore from the archive may lose.
@@ -85,7 +89,10 @@ pub struct Operator {
     /// Each needs a new archive.
     restores: u32,
     settings: Settings,
-    step_began: Duration,
+    /// It runs from the end of `prepare` on.
+    ballast: Option<Ballast>,
+    /// Counts the times that new readers have read everything.
+    readings: u32,
 }
 
 impl Operator {
@@ -103,7 +110,8 @@ impl Operator {
             history: 0,
             restores: 0,
             settings,
-            step_began: Duration::ZERO,
+            ballast: None,
+            readings: 0,
         }
     }
 
@@ -135,11 +143,18 @@ impl Operator {
                 .await?;
             }
         }
-        Ok(())
+        self.prepare_ballast().await
     }
 
     pub async fn step(&mut self, at: Duration, feature: Feature) -> anyhow::Result<()> {
-        self.step_began = self.context.now();
+        let history = self.history;
+        // These steps leave a client or a link a few kilobytes a second.
+        let _ballast_waits = match &self.ballast {
+            Some(ballast) if matches!(feature, Feature::KafkaAdmin | Feature::SlowLink) => {
+                Some(self.site.supervised(ballast.pause()).await?)
+            }
+            _ => None,
+        };
         self.dice = features::dice(self.context.seed, &format!("{feature} at {at:?}"));
         // All protocols meet in `events`, so it gets at least half of the steps.
         let any = self.choose(&self.context.topics());
@@ -174,6 +189,7 @@ impl Operator {
             Feature::Retention => {
                 self.expire(if topic == Topic::Table { Topic::Events } else { topic }).await?
             }
+            Feature::Redrives => self.redrive().await?,
             Feature::Quotas => {
                 let (direction, mode) =
                     self.choose(&[("produce", "pace"), ("produce", "reject"), ("consume", "pace")]);
@@ -223,11 +239,21 @@ impl Operator {
                 self.wait(2 * HOLD).await?;
                 self.site.cluster.resume(Broker(node))?;
             }
+            Feature::KeptDamage => {
+                if !self.damage_kept_files().await? {
+                    return Ok(());
+                }
+            }
             Feature::SlowLink => self.slow_links(node).await?,
             other => bail!("{other} is not a step"),
         }
         self.context.exercised.lock().insert(feature);
-        self.site.wait_healthy().await.map(drop)
+        self.site.wait_healthy().await?;
+        if self.history > history {
+            self.delete_logs_set_aside()?;
+            self.read_again().await?;
+        }
+        Ok(())
     }
 
     /// The options that choose the broker groups of a topic.
@@ -255,8 +281,15 @@ impl Operator {
         if topic == Topic::Table {
             let lag = if self.context.uses(Feature::Compaction) { "max.compaction.lag.ms=1000" } else { "" };
             self.admin(&format!("topic set table cleanup.policy=compact {lag}")).await?;
+        } else if self.context.uses(Feature::LongRetention) {
+            self.set_usual_retention(topic).await?;
         }
         Ok(())
+    }
+
+    async fn set_usual_retention(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let ms = if self.context.has(Feature::LongRetention) { YEAR_MS.to_string() } else { String::new() };
+        self.admin(&format!("topic set {} retention.ms={ms}", topic.name())).await
     }
 
     async fn configure(&mut self, topic: Topic) -> anyhow::Result<()> {
@@ -280,25 +313,18 @@ impl Operator {
 
     /// Runs an admin command. With `kills`, a node may die meanwhile.
     async fn interruptible(&mut self, command: &[&str]) -> anyhow::Result<()> {
+        self.admin_with_kill(command).await?;
+        self.site.wait_healthy().await.map(drop)
+    }
+
+    /// Returns as soon as the command has ended and the node runs again.
+    async fn admin_with_kill(&mut self, command: &[&str]) -> anyhow::Result<()> {
         let (node, after_ms) = (self.choose(&self.site.nodes()), self.dice.below(200));
         let kill = (self.dice.below(2) == 0 && self.context.has(Feature::Kills))
             .then_some(Interruption { node, after_ms });
         let note = kill.map(|_| format!(", while node {node} is killed")).unwrap_or_default();
         self.context.log("", format!("admin {}{note}", command.join(" ")));
-        self.site.admin_with_kill(command, kill).await?;
-        self.site.wait_healthy().await.map(drop)
-    }
-
-    async fn recreate(&mut self, topic: Topic) -> anyhow::Result<()> {
-        let context = Arc::clone(&self.context);
-        let mut deletions = context.deletions.write().await;
-        *deletions += 1;
-        context.topics_with_gaps.lock().push(topic);
-        self.admin(&format!("topic delete {}", topic.name())).await?;
-        self.create(topic).await?;
-        self.apply_settings(topic).await?;
-        self.record(self.end_of_backlog(Reason::TopicDeleted, topic));
-        Ok(())
+        self.site.admin_with_kill(command, kill).await
     }
 
     /// While the topic is unbound, no message passes between MQTT and the other protocols.
@@ -315,17 +341,6 @@ impl Operator {
         Ok(())
     }
 
-    async fn reset(&mut self, topic: Topic) -> anyhow::Result<()> {
-        let (group, to) =
-            (self.choose(&lease_groups(&self.context, topic)), self.choose(&["beginning", "end"]));
-        self.admin(&format!("group reset {group} {} --to {to}", topic.name())).await?;
-        if to == "end" {
-            let skipped = self.end_of_backlog(Reason::SkippedByReset, topic);
-            self.record(Change { subscribers: Clients::Only(group), ..skipped });
-        }
-        Ok(())
-    }
-
     /// The readers pause, so that there is a backlog.
     async fn pause_readers(&mut self) -> anyhow::Result<()> {
         self.context.log("", "the readers pause");
@@ -333,59 +348,15 @@ impl Operator {
         self.wait(HOLD).await
     }
 
-    async fn skip(&mut self, topic: Topic) -> anyhow::Result<()> {
-        let (group, name) = (self.choose(&lease_groups(&self.context, topic)), topic.name());
-        self.pause_readers().await?;
-        let client = self.site.connect(&self.site.access_points()?).await?;
-        let lag = async |topic: &str| {
-            let request = ShowConsumerLagRequest { consumer_group: group.clone(), topic: topic.to_owned() };
-            client.admin().show_consumer_lag(request).await
-        };
-        // The group has no position in a topic that was just created again.
-        let has_position = lag("").await?.topics.iter().any(|of| of.topic == name);
-        if let Some(of) = lag(name).await?.queues.iter().find(|of| has_position && of.offset < of.max_offset)
-        {
-            let place = format!("--queue {}:{} --through {}", of.group, of.queue, of.offset);
-            self.admin(&format!("group skip {group} {name} {place}")).await?;
-            let skipped = self.end_of_backlog(Reason::SkippedByReset, topic);
-            self.record(Change { subscribers: Clients::Only(group), ..skipped });
-        }
-        self.context.readers_pause.send_replace(false);
-        Ok(())
-    }
-
-    async fn purge(&mut self, topic: Topic) -> anyhow::Result<()> {
-        self.context.topics_with_gaps.lock().push(topic);
-        self.pause_readers().await?;
-        self.admin(&format!("message search {} a-text-that-no-body-has", topic.name())).await?;
-        self.interruptible(&["topic", "purge", topic.name()]).await?;
-        let purged = self.end_of_backlog(Reason::Expired, topic);
-        self.record(Change { subscribers: Clients::Except("mqtt-reader".into()), ..purged });
-        self.context.readers_pause.send_replace(false);
-        Ok(())
-    }
-
-    /// An MQTT session must get its messages, or be told that it has ended.
-    async fn expire(&mut self, topic: Topic) -> anyhow::Result<()> {
-        self.context.topics_with_gaps.lock().push(topic);
-        self.admin(&format!("topic set {} retention.ms={}", topic.name(), SHORT_RETENTION.as_millis()))
-            .await?;
-        self.wait(HOLD).await?;
-        self.admin(&format!("topic set {} retention.ms=", topic.name())).await?;
-        let mut expired = self.end_of_backlog(Reason::Expired, topic);
-        expired.period.end -= SHORT_RETENTION;
-        self.record(Change { subscribers: Clients::Except("mqtt-reader".into()), ..expired });
-        Ok(())
-    }
-
     /// An MQTT session skips the messages that a rule denies.
     async fn deny(&mut self, topic: Topic) -> anyhow::Result<()> {
+        let began = self.context.now();
         let rule = format!("{} --resources Topic:{}", self.holder(READER), topic.name());
         self.admin(&format!("acl create {rule} --actions Sub --decision Deny")).await?;
         self.hold_ban(READER, Some(topic)).await?;
         self.admin(&format!("acl delete {rule}")).await?;
         self.wait(PROPAGATION).await?;
-        let denied = self.end_of_backlog(Reason::Denied, topic);
+        let denied = self.end_of_backlog(Reason::Denied, topic, began);
         self.record(Change { subscribers: Clients::Only("mqtt-reader".into()), ..denied });
         Ok(())
     }
@@ -454,11 +425,14 @@ impl Operator {
         let (began, name) = (self.context.now(), group_name(self.last_group));
         let command = format!("cluster remove-group {name} --retry-window {}s", RETRY_WINDOW.as_secs());
         self.admin(&format!("{command} --dry-run")).await?;
+        let stored = self.census_of_movable_topics().await?;
         self.site.groups -= 1;
         self.site.shell.timeout += 2 * RETRY_WINDOW;
-        let client = self.site.connect(&self.site.access_points()?).await?;
+        let (client, has_letters) = (self.connect().await?, self.context.has(Feature::Redrives));
         let (command, has_lost_tail) = (Vec::from_iter(command.split_whitespace()), self.history > 0);
+        let redrives = self.keep_redriving()?;
         tokio::select! {
+            () = redrives, if has_letters => {}
             removed = self.interruptible(&command) => removed?,
             () = dismiss_lost_transactions(&client), if has_lost_tail => {}
         }
@@ -466,6 +440,7 @@ impl Operator {
         for topic in self.context.topics() {
             self.record(self.since(began, Effect::MovesKeys, topic));
         }
+        self.record_removal(&name, began, stored).await?;
         self.site.cluster.unconfigure_group(self.last_group)
     }
 
@@ -586,6 +561,11 @@ impl Operator {
         self.site.admin(&Vec::from_iter(command.split_whitespace())).await
     }
 
+    /// As the administrator.
+    async fn connect(&self) -> anyhow::Result<Client> {
+        self.site.connect(&self.site.access_points()?).await
+    }
+
     pub async fn wait(&mut self, time: Duration) -> anyhow::Result<()> {
         self.site.supervised(sleep(time)).await
     }
@@ -600,10 +580,6 @@ impl Operator {
 
     fn since(&self, from: Duration, effect: Effect, topic: Topic) -> Change {
         Change::new(effect, Some(topic.name()), self.until_now(from))
-    }
-
-    fn end_of_backlog(&self, reason: Reason, topic: Topic) -> Change {
-        Change { began: self.step_began, ..self.since(Duration::ZERO, Effect::Ends(reason), topic) }
     }
 
     fn record(&self, change: Change) {
