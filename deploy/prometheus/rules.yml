@@ -133,6 +133,22 @@ groups:
           summary: "the replica of broker group {{ $labels.group }} on {{ $labels.instance }} cannot be copied"
           description: "Its base snapshot is damaged or missing, so it can serve neither a backup nor a new replica."
 
+      - alert: LedgerMQMessagesExpiredUnread
+        expr: ledgermq_lost_unread_messages > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "consumer group {{ $labels.consumer_group }} has lost {{ $value }} unconsumed messages of topic {{ $labels.topic }}"
+          description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/on-call.md"
+
+      - alert: LedgerMQSizeLimitDeletesMessages
+        expr: ledgermq_size_limit_deleted_messages > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "the size limit of the log has deleted {{ $value }} retained messages of topic {{ $labels.topic }}"
+          description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/full-disk.md"
+
       - alert: LedgerMQMessagesHidden
         expr: ledgermq_hidden_messages > 0
         for: 5m

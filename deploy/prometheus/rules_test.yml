@@ -469,6 +469,38 @@ tests:
               summary: "95% of the memory for MQTT sessions is in use"
               description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/mqtt.md"
 
+  - name: deleted messages raise an alert with the first sample of their series
+    interval: 15s
+    input_series:
+      - series: 'ledgermq_lost_unread_messages{consumer_group="billing",topic="orders"}'
+        values: "_x20 10x20"
+      - series: 'ledgermq_size_limit_deleted_messages{topic="orders"}'
+        values: "_x20 10x20"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LedgerMQMessagesExpiredUnread
+      - eval_time: 6m
+        alertname: LedgerMQMessagesExpiredUnread
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              consumer_group: billing
+              topic: orders
+            exp_annotations:
+              summary: "consumer group billing has lost 10 unconsumed messages of topic orders"
+              description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/on-call.md"
+      - eval_time: 4m
+        alertname: LedgerMQSizeLimitDeletesMessages
+      - eval_time: 6m
+        alertname: LedgerMQSizeLimitDeletesMessages
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              topic: orders
+            exp_annotations:
+              summary: "the size limit of the log has deleted 10 retained messages of topic orders"
+              description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/full-disk.md"
+
   - name: each loss of an MQTT client raises an alert
     interval: 15s
     input_series:

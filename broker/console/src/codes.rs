@@ -179,6 +179,14 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "{detail} 的事务已持续 {time}，阻塞了主题 {topic} 的消费者。",
             "请检查其生产者，或在事务消息页面回滚该事务。"
         ),
+        Problem::MessagesDeletedBySize => texts!(
+            "日志容量上限删除了主题 {topic} 中 {n} 条尚未到期的消息。",
+            "请调大 `topics.retention_bytes`，或缩短大主题的保留时长。此警告在最后一次删除的一天后消失。"
+        ),
+        Problem::MessagesExpired => texts!(
+            "消费者组 {consumer_group} 在主题 {topic} 上有 {n} 条消息未被消费就已过期。",
+            "如仍需要这些消息，请重新发送，并修复消费者或延长保留时长。如果该组已不再使用，请执行 `ledgermq admin group delete {group_word}`。此警告在最后一次丢失的一天后消失。"
+        ),
         Problem::MessagesExpiring => texts!(
             "消费者组 {consumer_group} 在主题 {topic} 上有 {n} 条未消费的消息将在 {detail} 内过期。",
             "请启动或修复消费者，或用 `ledgermq admin topic set {topic_word} --retention TIME` 延长保留时长。如果该组已不再使用，请执行 `ledgermq admin group delete {group_word}`。"
@@ -341,6 +349,29 @@ pub fn explanation(language: Language, code: &str) -> Option<(Tone, &'static str
             ),
             ("已被过滤", "消息不符合该组任何消费者的 Tag 或 SQL92 过滤条件。"),
         ),
+        MessageState::Purged => (
+            Warn,
+            ("Purged", "The queue was emptied while it had this message."),
+            ("已被清空", "消息所在的队列已被清空。"),
+        ),
+        MessageState::DeletedBySize => (
+            Warn,
+            (
+                "Deleted by the size limit",
+                "The log reached its size limit before the retention of the message had passed.",
+            ),
+            ("因容量上限被删除", "消息尚未到期，日志就已达到容量上限。"),
+        ),
+        MessageState::Deleted => (
+            Warn,
+            ("Deleted", "The message is no longer in its queue, and the cause is not recorded."),
+            ("已删除", "消息已不在队列中，原因没有记录。"),
+        ),
+        MessageState::Skipped => (
+            Warn,
+            ("Skipped", "An operator skipped the message for this group."),
+            ("已跳过", "运维人员为该消费者组跳过了这条消息。"),
+        ),
         MessageState::SkippedByReset => (
             Warn,
             ("Skipped by a reset", "The offsets of the group were reset to a later message."),
@@ -388,6 +419,8 @@ pub fn event(language: Language, code: &str) -> Option<(Tone, &'static str)> {
         Event::Recalled => (Warn, "Recalled", "已撤回"),
         Event::RecallTooLate => (Plain, "Recall without effect", "撤回未生效"),
         Event::Expired => (Warn, "Expired", "已过期"),
+        Event::Purged => (Warn, "Purged", "已被清空"),
+        Event::Skipped => (Warn, "Skipped by an operator", "被运维人员跳过"),
         Event::ExpiredBySize => (Warn, "Expired by the size limit of the log", "因日志容量上限而过期"),
         Event::Delivered => (Info, "Delivered", "已投递"),
         Event::FilteredOut => (Plain, "Skipped by the filter", "已被过滤"),

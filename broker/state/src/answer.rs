@@ -64,6 +64,8 @@ pub enum Answer {
     Recalled(RecallOutcome),
     /// A group was moved in so many queues.
     OffsetsSet(u32),
+    /// The named messages that the consumer group had not consumed.
+    Skipped(u64),
     OffsetCommitted(CommitOutcome),
     Expired {
         messages: u64,

@@ -6,6 +6,7 @@ use ledgermq_common::{QueueId, QueueOffset};
 
 use super::applied::dead_letters::{DEAD_LETTER_QUEUE, REDRIVE_CONSUMER_GROUP};
 use super::applied::timers::TIMER_QUEUE;
+use super::consume_queue::IndexEntry;
 use super::machine::BrokerState;
 use super::names::{ConsumerGroupId, DeliveryEpoch, TopicId};
 
@@ -94,6 +95,27 @@ impl BrokerState {
                 lease.until,
             ),
         }
+    }
+
+    /// The entry from which a delivery is read: that of its message, or of the dead letter that was redriven for it.
+    pub fn locate_delivery(
+        &self,
+        consumer_group: ConsumerGroupId,
+        topic: TopicId,
+        queue: QueueId,
+        offset: QueueOffset,
+    ) -> Option<IndexEntry> {
+        self.locate(topic, queue, offset).or_else(|| {
+            let key = ((consumer_group, topic, queue.get()), offset.get());
+            let (letters, letter) = *self.applied_state().redriven.get(&key)?;
+            self.locate(letters, DEAD_LETTER_QUEUE, QueueOffset(letter))
+        })
+    }
+
+    /// Whether some delivery of the consumer group in the topic may be read from a dead letter.
+    pub fn has_redrives(&self, consumer_group: ConsumerGroupId, topic: TopicId) -> bool {
+        let all = ((consumer_group, topic, 0), 0)..=((consumer_group, topic, u32::MAX), u64::MAX);
+        self.applied_state().redriven.range(all).next().is_some()
     }
 
     /// Where the messages with an id were stored, as far as the window remembers them.

@@ -70,6 +70,7 @@ pub mod defects;
 mod derived_files;
 mod digest;
 mod encoded;
+mod ends;
 mod generation_questions;
 mod group_mode;
 mod heard;
@@ -118,6 +119,7 @@ pub use applied::audit_log::Audited;
 pub use applied::catalog::{CATALOG_TOPICS_MAX, CatalogTopic};
 pub use applied::dead_letters::REDRIVE_CONSUMER_GROUP;
 pub use applied::directory::{OPEN_OPERATIONS_MAX, OpenOperation};
+pub use applied::ends::{Deletion, Loss};
 pub use applied::generations::GENERATIONS_MAX;
 pub use applied::group_admin::FORBIDDEN_TOPICS_MAX;
 pub use applied::kafka::partition_groups::{
@@ -141,6 +143,7 @@ pub use applied::timers::FIRED_PER_ENTRY_MAX;
 pub use applied::topic_config::KV_CONFIG_BYTES_MAX;
 pub use applied::transaction_conflicts::{ConflictListing, Resolution, TransactionConflict};
 pub use command::Addresses;
+pub use command::SkipMessages;
 pub use command::{
     AckEntry, AckMessages, AppendDelayed, Backoff, ChangeInvisible, Command, CommandError, CommitOffset,
     ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, DeadLetter, DeadLetterReason, DeadLetterRecord,
@@ -173,11 +176,11 @@ pub use command::{
     EndDeviceSession, ExpireDevices, KeepForSessions, LimitSessions, OpenShare, PublishedItem, Publishing,
     ReportProgress, SessionReport, SettleStreams, UnbindTopic, Wills, records_bytes,
 };
+pub use command::{CarryRetry, CopyRecord, Seal, SealQueues};
 pub use command::{CatalogChange, CatalogEntry, ChangeCatalog, CreateConfiguredTopic, TopicPart, TopicPlan};
 pub use command::{ChangeAccess, ChangeQuota, ChangeRole, Deed, NoteDeed};
 pub use command::{ClearConsumerGroup, ForbidTopic};
 pub use command::{ConfigureTopic, SetKvConfig, SetRevokedPerm};
-pub use command::{CopyRecord, Seal, SealQueues};
 pub use command::{
     CountTransactionChecks, DecisionSource, EndTransaction, LeaseInOrder, NewHalf, OrderedMessage,
     OrderedPart, ParkTransactions, RaiseFeatureLevel, TransactionCheck, encode_halves, encoded_halves_bytes,
@@ -194,6 +197,7 @@ pub use command::{JoinTopic, Roster, RosterNode};
 pub use consume_queue::{InBatch, IndexEntry, Span, SpanContent, SpanMarker};
 pub use dead_letters::{DeliveryState, EndedDelivery};
 pub use digest::StateDigest;
+pub use ends::FormerPlace;
 pub use generation_questions::{DrainCandidate, Draining, EndedView, Growth, HoldCandidate, PlacementView};
 pub use group_mode::ModePlan;
 pub use heard::LockPlan;

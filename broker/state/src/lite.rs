@@ -94,10 +94,17 @@ impl BrokerState {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         'queues: for (queue, offsets) in chosen {
             for (offset, again) in offsets {
-                let found = self.locate(request.topic, QueueId(queue), QueueOffset(offset));
+                let found = self.locate_delivery(
+                    request.consumer_group,
+                    request.topic,
+                    QueueId(queue),
+                    QueueOffset(offset),
+                );
                 // What lies behind one that cannot be found must not overtake it.
                 let Some(entry) = found else { continue 'queues };
-                bytes += u64::from(entry.record_bytes);
+                // The entry of a dead letter does not have the size of its message.
+                let is_letter = again && self.is_deleted(request.topic, QueueId(queue), QueueOffset(offset));
+                bytes += if is_letter { request.bytes_max / 2 } else { u64::from(entry.record_bytes) };
                 if !messages.is_empty() && bytes > request.bytes_max {
                     break 'queues;
                 }

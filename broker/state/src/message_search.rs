@@ -183,6 +183,43 @@ impl BrokerState {
             .collect()
     }
 
+    /// Records that may have a message with this id or key whose origin is `from` or later, wherever they are. They
+    /// have all such messages below the offset that it also returns; all that there are, if it returns none.
+    pub fn search_by_origin(
+        &self,
+        topic: TopicId,
+        key: SearchKey<'_>,
+        from: PhysicalOffset,
+        max: usize,
+    ) -> (Vec<FoundRecord>, Option<PhysicalOffset>) {
+        let hashes = key.hashes(topic);
+        // `from` may be the address of a message inside a batch record.
+        let first = self.batch_at(from).filter(|_| !is_kept(from)).map_or(from, |batch| batch.physical);
+        let logged = self.find_hashes(&hashes, first, max + 1);
+        let mut until = logged.get(max).map(|next| next.physical.max(PhysicalOffset(from.get() + 1)));
+        let mut kept =
+            Vec::from_iter(self.kept_files().search(topic, &hashes[2..]).into_iter().filter_map(|entry| {
+                // Whoever reads the record reports damage.
+                let origins = self.kept_origins(entry.physical).ok().flatten();
+                let within = origins
+                    .map_or(entry.physical..PhysicalOffset(u64::MAX), |of| of.bounds(entry.record_bytes));
+                (within.end > from).then_some((within.start, entry))
+            }));
+        kept.sort_unstable_by_key(|(origin, entry)| (*origin, entry.physical));
+        let later = kept.partition_point(|(origin, _)| *origin <= from);
+        until = until.into_iter().chain(kept.get(later + max).map(|(origin, _)| *origin)).min();
+        let all = kept.into_iter().chain(logged.into_iter().map(|entry| (entry.physical, entry)));
+        let wanted =
+            all.filter(|(origin, entry)| entry.topic == topic && until.is_none_or(|until| *origin < until));
+        (wanted.map(|(_, entry)| FoundRecord::of(entry)).collect(), until)
+    }
+
+    /// The queue that has a message, which is that of its lite topic if it has one.
+    pub fn queue_of(&self, stored: &StoredMessage) -> QueueId {
+        let lite = stored.properties.lite_topic.as_ref().and_then(|name| self.lite_queue(stored.topic, name));
+        lite.unwrap_or(stored.queue)
+    }
+
     /// Records by id or key below `before`, newest first, without those that cannot have become visible `within` the
     /// time range. Examines `max` index entries, and returns the `before` of the next call if there may be more.
     /// As in RocketMQ, a message that has the key twice is returned twice.

@@ -240,6 +240,7 @@ records! {
     GroupList LastOperation OpenOperation FailedOperation FenceFloor Fence TopicStamp
     AuditHead AccessRole
     AssignmentBasis Ownership
+    Skips Deletions UnreadLoss SizeLoss Redriven
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

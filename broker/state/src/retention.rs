@@ -54,11 +54,11 @@ pub struct LogPins {
 
 /// A record that is owed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct OwedRecord {
-    place: PhysicalOffset,
-    owed: Owed,
+pub(crate) struct OwedRecord {
+    pub(crate) place: PhysicalOffset,
+    pub(crate) owed: Owed,
     topic: TopicId,
-    record_bytes: u32,
+    pub(crate) record_bytes: u32,
 }
 
 /// Records to be stored once more at the end of the log.
@@ -320,7 +320,7 @@ impl BrokerState {
     }
 
     /// Shows every undecided half, publishable conflict and pending timer, those of one moment.
-    fn visit_owed(&self, mut visit: impl FnMut(OwedRecord)) {
+    pub(crate) fn visit_owed(&self, mut visit: impl FnMut(OwedRecord)) {
         let (halves, timers, carried) = {
             let mut applied = self.applied_state_mut();
             let mut halves: Vec<_> = applied

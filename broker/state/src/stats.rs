@@ -49,7 +49,7 @@ impl QueueLag {
         Self {
             ready: unseen(progress, range) + progress.leases.len() as u64 - in_flight,
             in_flight,
-            ..Self::by_offset(queue, range, progress.first_open())
+            ..Self::by_offset(queue, range, progress.first_open_from(range.min))
         }
     }
 }

@@ -197,7 +197,7 @@ async fn redrive(
     let batch = (rate as usize / 10).clamp(1, REDRIVE_BATCH_MAX);
     let mut pace = tokio::time::interval(Duration::from_secs(1) * batch as u32 / rate);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut matched, mut redriven) = (0usize, 0u64);
+    let (mut matched, mut redriven, mut rejection) = (0usize, 0u64, None);
     let mut pages = Pages::of(consumer_group.clone());
     while let Some(page) = pages.next(admin).await? {
         let wanted: Vec<wire::DeadLetter> = page
@@ -215,8 +215,20 @@ async fn redrive(
                 group: letters.first().map(|letter| letter.group.clone()).unwrap_or_default(),
                 offsets: letters.iter().map(|letter| letter.offset).collect(),
             };
-            redriven += u64::from(admin.redrive_dead_letters(request).await?.redriven);
+            match admin.redrive_dead_letters(request).await {
+                Ok(done) => redriven += u64::from(done.redriven),
+                // Dead letters that cannot be delivered must not hold up the later ones.
+                Err(error) if error.to_string().contains("cannot be redriven") => {
+                    rejection = rejection.or(Some(error))
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
+    }
+    if let Some(error) = rejection {
+        anyhow::bail!(
+            "not all of {matched} dead letters were redriven, and `ledgermq admin dlq list` shows which remain: {error}"
+        );
     }
     let text = if dry_run {
         format!("{matched} dead letters would be redriven to {consumer_group}")

@@ -69,6 +69,8 @@ fn described(effect: &wire::SkippedMessages) -> String {
     if *again == 0 {
         messages
     } else {
-        format!("{messages}; {again} later messages of the queue are redelivered")
+        format!(
+            "{messages}; below feature level 5 that is rejected, because it would redeliver {again} later messages"
+        )
     }
 }

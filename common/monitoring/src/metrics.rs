@@ -64,6 +64,10 @@ metrics! {
             "Messages that are ready and not delivered yet."
         gauge ledgermq_expired_unread_messages(consumer_group, topic, group, is_retry, is_system; protocol)
             "Messages that expired before the consumer group had read them."
+        gauge ledgermq_lost_unread_messages(consumer_group, topic, group; protocol)
+            "Messages that retention or a size limit deleted before the consumer group had consumed them. The series ends a day after the last one."
+        gauge ledgermq_size_limit_deleted_messages(group, topic)
+            "Messages that the size limit of the log deleted within their retention. The series ends a day after the last one."
         gauge ledgermq_hidden_messages(group, topic)
             "Unconsumed messages in queues beyond the read queue count of a topic."
         gauge ledgermq_write_perm_wiped(group)

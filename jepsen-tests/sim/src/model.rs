@@ -24,9 +24,9 @@ pub mod table;
 pub mod transactions;
 
 use bytes::Bytes;
-use ledgermq_common::FeatureLevel;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::remoting_fields::{NONCE, system_property};
+use ledgermq_common::{FeatureLevel, features};
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_state::command::AppendedMessage;
 use ledgermq_state::{Answer, Command, Placed, Refusal, StoredMessage};
@@ -159,17 +159,19 @@ impl Model {
             {
                 Ok(())
             }
-            (Command::ExpireMessages(_), Answer::Expired { .. }) => {
-                self.accounts.letters_expire();
+            (Command::ExpireMessages(expire), Answer::Expired { .. }) => {
+                self.accounts.letters_expire(expire.queues.first().map_or(0, |(_, min)| *min));
                 Ok(())
             }
             (Command::RaiseFeatureLevel(_), Answer::FeatureLevel(level)) => {
                 self.feature_level = level;
+                let records_ends = level >= features::MESSAGE_ENDS;
+                (self.accounts.records_ends, self.order.records_ends) = (records_ends, records_ends);
                 Ok(())
             }
             // The consumer of the transfers checks what these entries amount to.
             (_, Answer::Coordinated(_) | Answer::Participated(_) | Answer::BatchesAppended(_)) => Ok(()),
-            (Command::CarryRecords(_), Answer::Carried(_))
+            (Command::CarryRecords(_) | Command::CarryRetry(_), Answer::Carried(_))
             | (Command::SetRoster(_), Answer::RosterSet(_))
             | (Command::RecordTransactionConflict(_), Answer::ConflictRecorded(_))
             | (Command::ReleaseLog(_), Answer::LogReleased { .. })

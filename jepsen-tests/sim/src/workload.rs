@@ -62,6 +62,8 @@ const AGAIN_SHARE: f64 = 0.1;
 const REMEMBERED_SENDS: usize = 20;
 /// How often a producer sends a delayed message beside a normal one.
 const DELAYED_SHARE: f64 = 0.3;
+/// The recalls that a producer repeats at its end.
+const FINAL_RECALLS_MAX: usize = 4;
 /// Halves of a producer that nobody decides.
 const ABANDONED_MAX: usize = 2;
 /// ... and that it leaves to others.
@@ -186,6 +188,7 @@ impl Workload {
         client.make_topics(Reader::Billing.books(), &self.plan).await;
         let mut probes_left = PROBES;
         let (mut sent, mut open, mut abandoned, mut left) = (Vec::new(), Vec::new(), 0, 0);
+        let mut recalls = Vec::new();
         for number in 0..SENDS_MAX {
             if self.stage.is_healed() {
                 if probes_left == 0 {
@@ -196,7 +199,8 @@ impl Workload {
             let id = format!("p{producer}-{number:05}");
             let body = self.body(&mut client.random);
             if client.random.random_bool(DELAYED_SHARE) {
-                client.send_delayed(&format!("d{producer}-{number:05}"), &body).await;
+                let id = format!("d{producer}-{number:05}");
+                recalls.extend(client.send_delayed(&id, &body).await.map(|recall| (id, recall)));
             }
             if client.random.random_bool(0.25) {
                 let half = client.half(&id, &body).await;
@@ -234,6 +238,10 @@ impl Workload {
         }
         for half in &open {
             client.decide(half).await;
+        }
+        // Later timers have fired since, and the outcome must still be the same.
+        for (id, recall) in recalls.iter().take(FINAL_RECALLS_MAX) {
+            client.recall(id, recall).await;
         }
         self.stage.producers_done.fetch_add(1, Ordering::SeqCst);
     }

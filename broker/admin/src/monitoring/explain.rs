@@ -25,8 +25,11 @@ pub async fn explain(cluster: &Cluster, request: wire::WhyRequest) -> Result<wir
     if unavailable.is_empty() {
         crate::kafka::partition_groups::positions::explain(cluster, &request, &mut explanation).await?;
     }
-    if matches!(MessageState::parse(&explanation.code), Some(MessageState::Consumed | MessageState::Expired))
-    {
+    use MessageState::{Consumed, Deleted, DeletedBySize, Expired, Purged};
+    if matches!(
+        MessageState::parse(&explanation.code),
+        Some(Consumed | Expired | Purged | DeletedBySize | Deleted)
+    ) {
         let trace = wire::TraceMessageRequest {
             message_id: request.message_id.clone(),
             topic: request.topic.clone(),
@@ -59,6 +62,18 @@ fn relevance(explanation: &wire::Explanation) -> u8 {
 
 /// The state only knows that a message is consumed or gone. The first page of its trace usually says how.
 fn refine(explanation: &mut wire::Explanation, trace: &wire::TraceMessageResponse, consumer_group: &str) {
+    if matches!(MessageState::parse(&explanation.code), Some(MessageState::Expired | MessageState::Deleted)) {
+        let cause = trace.rows.iter().rev().find_map(|row| match event_of(row)? {
+            Event::Expired => Some(MessageState::Expired),
+            Event::ExpiredBySize => Some(MessageState::DeletedBySize),
+            Event::Purged => Some(MessageState::Purged),
+            Event::Recalled => Some(MessageState::Recalled),
+            _ => None,
+        });
+        if let Some(cause) = cause {
+            explanation.code = cause.code().to_owned();
+        }
+    }
     let mut end = None;
     for row in trace.rows.iter().filter(|row| row.consumer_group == consumer_group) {
         match event_of(row) {
@@ -67,6 +82,7 @@ fn refine(explanation: &mut wire::Explanation, trace: &wire::TraceMessageRespons
             Some(Event::DeadLettered | Event::ForwardedToDeadLetters) => {
                 end = Some((MessageState::DeadLettered, row));
             }
+            Some(Event::Skipped) => end = Some((MessageState::Skipped, row)),
             // A reset does not skip a message that was consumed before.
             Some(Event::ResetAfter) => end = end.or(Some((MessageState::SkippedByReset, row))),
             Some(Event::Delivered | Event::Redriven | Event::ResetBefore) => end = None,
@@ -90,8 +106,8 @@ fn describe(explanation: &wire::Explanation, request: &wire::WhyRequest) -> Stri
     match state {
         MessageState::TopicNotFound => format!("Topic {topic} does not exist."),
         MessageState::NotStored => format!(
-            "Topic {topic} has no message with this id. The send was not acknowledged, went to another topic, or \
-             is older than the topic's retention."
+            "Topic {topic} has no message with this id. The send was not acknowledged, went to another topic, was \
+             purged, or is older than the topic's retention."
         ),
         MessageState::Unknown => {
             "The message was not found, but a broker group that may store it is unavailable.".to_owned()
@@ -110,6 +126,15 @@ fn describe(explanation: &wire::Explanation, request: &wire::WhyRequest) -> Stri
         }
         MessageState::NotCommitted => "The transaction of the message was rolled back.".to_owned(),
         MessageState::Expired => "The message has expired by retention.".to_owned(),
+        MessageState::Purged => "The message was purged from its queue.".to_owned(),
+        MessageState::DeletedBySize => {
+            "The size limit of the log deleted the message before its retention had passed.".to_owned()
+        }
+        MessageState::Deleted => {
+            "The message is no longer in its queue, and the cause is not recorded. It may have been purged."
+                .to_owned()
+        }
+        MessageState::Skipped => format!("An operator skipped the message for {group} at {at}."),
         MessageState::GroupUnknown => format!(
             "Consumer group {group} has never consumed from broker group {}. Check its name, and that its \
              consumers are running.",

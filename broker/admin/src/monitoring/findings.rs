@@ -201,6 +201,19 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
                 shell_word(&format!("{PRODUCER_TRANSACTION_PREFIX}{detail}"))
             ),
         ),
+        Problem::MessagesDeletedBySize => (
+            format!("The size limit of the log has deleted {} of topic {topic} before their retention had passed.", counted("message")),
+            "Raise `topics.retention_bytes`, or shorten the retention of large topics. This warning ends a day after \
+             the last deletion."
+                .to_owned(),
+        ),
+        Problem::MessagesExpired => (
+            format!("Consumer group {consumer_group} has lost {} of topic {topic} to retention.", counted("unconsumed message")),
+            format!(
+                "Send them again if they are needed, and repair its consumers or raise the retention. If the group is no \
+                 longer used, run `ledgermq admin group delete {group_argument}`. This warning ends a day after the last loss."
+            ),
+        ),
         Problem::MessagesExpiring => (
             format!("Consumer group {consumer_group} will lose {} of topic {topic} to retention within {detail}.", counted("unconsumed message")),
             format!(

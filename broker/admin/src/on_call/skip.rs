@@ -1,4 +1,10 @@
-//! Moving a consumer group past a message: a reset of one queue that only goes forward.
+//! Ending messages of one queue for one consumer group.
+//!
+//! | Consumer group | Step |
+//! |---|---|
+//! | of Kafka | a reset of the partition that only goes forward |
+//! | any other | one command, which ends exactly the named messages |
+//! | any other, below feature level 5 | a reset too; it is rejected if it would deliver later messages again |
 
 use ledgermq_common::GroupName;
 use ledgermq_edge::policy::users::Intent;
@@ -9,7 +15,12 @@ use ledgermq_proto::admin::reset_offsets_request::To;
 use super::{no_such_queue, queue_of_partition};
 use crate::monitoring::lag;
 use crate::names::topic_name;
-use crate::{Cluster, Error, Result, messages, topics};
+use crate::{Cluster, Error, ErrorKind, Result, messages, topics};
+
+enum Step {
+    Skip(GroupName, wire::SkipInQueue),
+    Reset(wire::ResetOffsetsRequest),
+}
 
 pub async fn preview(cluster: &Cluster, request: wire::SkipMessagesRequest) -> Result<wire::SkippedMessages> {
     Ok(plan(cluster, request).await?.0)
@@ -22,7 +33,7 @@ pub async fn skip(cluster: &Cluster, request: wire::SkipMessagesRequest) -> Resu
         ));
     }
     let (first, created_ms) = (request.first, request.created_ms);
-    let (skipped, reset) = plan(cluster, request).await?;
+    let (skipped, step) = plan(cluster, request).await?;
     if skipped.created_ms != created_ms {
         return Err(Error::failed_precondition(format!(
             "created_ms is {created_ms}, but the topic was created at {}; preview the skip again",
@@ -35,17 +46,27 @@ pub async fn skip(cluster: &Cluster, request: wire::SkipMessagesRequest) -> Resu
             present.offset
         )));
     }
-    if let Some(reset) = reset {
-        messages::reset_offsets(cluster, reset).await?;
+    match step {
+        Some(Step::Skip(group, skip)) => cluster.operate(&group, Operation::SkipInQueue(skip)).await?,
+        Some(Step::Reset(reset)) if skipped.again > 0 => {
+            return Err(Error::failed_precondition(format!(
+                "below feature level 5 a skip is a reset, which would deliver {} later messages to {} again; run \
+                 `ledgermq admin cluster upgrade`, let the message become a dead letter, or accept the duplicates with \
+                 `ledgermq admin group reset`",
+                skipped.again, reset.consumer_group
+            )));
+        }
+        Some(Step::Reset(reset)) => drop(messages::reset_offsets(cluster, reset).await?),
+        None => {}
     }
     Ok(skipped)
 }
 
-/// There is no reset if the consumer group has passed the message.
+/// There is no step if the consumer group has passed the message.
 async fn plan(
     cluster: &Cluster,
     request: wire::SkipMessagesRequest,
-) -> Result<(wire::SkippedMessages, Option<wire::ResetOffsetsRequest>)> {
+) -> Result<(wire::SkippedMessages, Option<Step>)> {
     let wire::SkipMessagesRequest { consumer_group, topic, group, queue, partition, through, .. } = request;
     topic_name(&topic)?;
     let intents = [Intent::UpdateTopic(&topic), Intent::InspectTopic(&topic)];
@@ -57,7 +78,7 @@ async fn plan(
     };
     let node = cluster.as_node();
     let lag = lag_in(&node, &consumer_group, &topic, &group, queue).await?;
-    check_reader(&node, &consumer_group, &topic).await?;
+    check_reader(&node, &consumer_group, &topic, &group).await?;
     let shown = topics::show(&node, wire::ShowTopicRequest { name: topic.clone() }).await?;
     let created_ms = shown.topic.ok_or_else(Error::wrong_response)?.created_ms;
     let (first, end) = (first_message(&node, &topic, &group, &lag).await?, lag.max_offset);
@@ -80,6 +101,21 @@ async fn plan(
     if skipped == 0 {
         return Ok((effect, None));
     }
+    if node.partition_group_in(&consumer_group, &topic).await?.is_none() {
+        let (consumer_group, topic) = (consumer_group.clone(), topic.clone());
+        let skip = wire::SkipInQueue { consumer_group, topic, queue, first, through, only_count: false };
+        let count = Operation::SkipInQueue(wire::SkipInQueue { only_count: true, ..skip.clone() });
+        match node.operate(&group, count).await {
+            Ok(wire::SkippedInQueue { messages }) => {
+                return Ok((
+                    wire::SkippedMessages { skipped: messages, ..effect },
+                    Some(Step::Skip(group, skip)),
+                ));
+            }
+            Err(error) if error.kind == ErrorKind::Unsupported => {}
+            Err(error) => return Err(error),
+        }
+    }
     let reset = wire::ResetOffsetsRequest {
         consumer_group,
         topic,
@@ -87,20 +123,31 @@ async fn plan(
         reset_id: 0,
     };
     let again = messages::preview_reset(cluster, reset.clone()).await?.again;
-    Ok((wire::SkippedMessages { again, ..effect }, Some(reset)))
+    Ok((wire::SkippedMessages { again, ..effect }, Some(Step::Reset(reset))))
 }
 
-/// A reset would give the consumer group a position in a topic that was named by mistake.
-async fn check_reader(cluster: &Cluster, consumer_group: &str, topic: &str) -> Result<()> {
+/// A skip would give the consumer group a position in a topic that was named by mistake.
+async fn check_reader(cluster: &Cluster, consumer_group: &str, topic: &str, group: &GroupName) -> Result<()> {
     let request =
         wire::ShowConsumerLagRequest { consumer_group: consumer_group.to_owned(), topic: String::new() };
     let shown = lag::show(cluster, request).await?;
     let count = shown.consumer_group.map_or(0, |group| group.topics as usize);
     let is_complete = shown.unavailable.is_empty() && count <= shown.topics.len();
-    if is_complete && shown.topics.iter().all(|of| of.topic != topic) {
+    if !is_complete || shown.topics.iter().any(|of| of.topic == topic) {
+        return Ok(());
+    }
+    // Broadcasting consumers commit no offsets.
+    let subscribed = wire::ShowProgress {
+        consumer_group: consumer_group.to_owned(),
+        topic: topic.to_owned(),
+        with_subscribers: true,
+        ..Default::default()
+    };
+    let progress: wire::ProgressPage = cluster.operate(group, Operation::ShowProgress(subscribed)).await?;
+    if progress.queues.is_empty() {
         return Err(Error::failed_precondition(format!(
-            "consumer group {consumer_group} has no position in topic {topic}; if it reads that topic, give it one with \
-             `ledgermq admin group reset`"
+            "consumer group {consumer_group} has no position in topic {topic}, and no running member subscribes to it; \
+             if it broadcasts, start a member, and otherwise give it a position with `ledgermq admin group reset`"
         )));
     }
     Ok(())

@@ -56,7 +56,8 @@ async fn effect(page: &Page, request: wire::SkipMessagesRequest) -> Result<Marku
         return Ok(html! { div.narrow { (notice(Tone::Plain, passed)) } });
     }
     let first = first.unwrap_or_default();
-    let offsets = if skipped == 1 { through.to_string() } else { format!("{}–{through}", first.offset) };
+    let offsets =
+        if first.offset == through { through.to_string() } else { format!("{}–{through}", first.offset) };
     let confirm = action(page, "skip", page.t("Skip messages", "跳过消息"))
         .with("through", through)
         .with("first", first.offset)

@@ -18,8 +18,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ledgermq_common::names::dead_letter_topic;
 use ledgermq_common::times::date_of;
-use ledgermq_common::{QueueId, QueueOffset};
+use ledgermq_common::{QueueId, QueueOffset, features};
 use ledgermq_edge::request::{Code, GiveUp, GivenUp, GroupResponse, Refused};
 use ledgermq_state::{
     AckEntry, AckMessages, Answer, Command, ConsumerGroupId, DeadLetter, DeadLetterReason, DeadLetterRecord,
@@ -112,7 +113,7 @@ pub async fn forward(hosted: &Arc<HostedGroup>, request: &GiveUp) -> Result<Grou
             Err(not_changed(outcome, &subject).into())
         }
     };
-    if hosted.state.locate(topic, queue, offset).is_none() {
+    if hosted.state.locate_delivery(consumer_group, topic, queue, offset).is_none() {
         match state() {
             DeliveryState::Consumed => return ended(DeliveryOutcome::AlreadyConsumed),
             // It may have been stored by a leader that this one has not heard of yet.
@@ -143,7 +144,10 @@ async fn give_up(
     let (consumer_group, topic) = (first.consumer_group, first.topic);
     let Some(view) = hosted.state.topic_by_id(topic) else { return Ok(Vec::new()) };
     // Compaction has removed these messages, so their deliveries end without a letter.
-    let removed = deliveries.iter().filter(|of| hosted.state.is_removed(topic, of.queue, of.offset));
+    let removed = deliveries.iter().filter(|of| {
+        hosted.state.is_removed(topic, of.queue, of.offset)
+            && hosted.state.locate_delivery(consumer_group, topic, of.queue, of.offset).is_none()
+    });
     let entries: Vec<_> =
         removed.map(|of| AckEntry { queue: of.queue, offset: of.offset, epoch: of.epoch }).collect();
     if !entries.is_empty() {
@@ -189,7 +193,12 @@ fn record_of(
     topic_name: &str,
     reason: DeadLetterReason,
 ) -> Option<DeadLetterRecord> {
-    let entry = hosted.state.locate(delivery.topic, delivery.queue, delivery.offset)?;
+    let entry = hosted.state.locate_delivery(
+        delivery.consumer_group,
+        delivery.topic,
+        delivery.queue,
+        delivery.offset,
+    )?;
     // A dead letter nobody could consume either: the new one refers to the message itself.
     let message = letter_at(hosted, entry).ok().flatten().map_or(entry, |letter| letter.message());
     let IndexEntry { physical, record_bytes, in_batch, .. } = message;
@@ -232,7 +241,11 @@ fn find_by_id(
     let open = hosted.state.open_deliveries(consumer_group, topic, OPEN_DELIVERIES_SEARCHED_MAX);
     let mut not_found = Ok(None);
     for delivery in open {
-        let Some(entry) = hosted.state.locate(topic, delivery.queue, delivery.offset) else { continue };
+        let Some(entry) =
+            hosted.state.locate_delivery(consumer_group, topic, delivery.queue, delivery.offset)
+        else {
+            continue;
+        };
         match read_record(hosted, entry) {
             Ok(Some(stored)) if stored.id == message_id => {
                 return Ok(Some(hosted.state.delivery_state(
@@ -343,61 +356,103 @@ pub fn find(
         .collect()
 }
 
-/// Gives letters back to their consumer group; how many were, and were not given back before.
+/// Gives letters back to their consumer group; how many were, and were not given back before. If some cannot be
+/// delivered, it redrives the others and fails.
 pub async fn redrive(
     hosted: &HostedGroup,
     consumer_group: &str,
     letters: &[QueueOffset],
 ) -> Result<u32, Ended> {
-    let group = hosted.state.consumer_group(consumer_group).ok_or_else(|| {
+    let state = &hosted.state;
+    let group = state.consumer_group(consumer_group).ok_or_else(|| {
         Refused::new(
             Code::ConsumerGroupNotFound,
             format!("consumer group \"{consumer_group}\" does not exist"),
         )
     })?;
-    let Some((topic, queue)) = hosted.state.dead_letters_of(consumer_group) else { return Ok(0) };
-    if hosted.state.group_mode(group.id) == GroupMode::Offsets {
-        return redrive_by_offsets(hosted, group.id, (topic, queue), letters).await;
-    }
-    let mut redriven = Vec::new();
+    let Some((topic, queue)) = state.dead_letters_of(consumer_group) else { return Ok(0) };
+    let mut found = Vec::new();
     for &letter in letters {
-        let Some(entry) = hosted.state.locate(topic, queue, letter) else { continue };
-        let Some(record) = letter_at(hosted, entry)? else { continue };
-        if hosted.state.is_removed(record.topic, record.queue, record.offset) {
-            continue;
-        }
-        redriven.push(RedrivenLetter {
-            letter,
-            topic: record.topic,
-            queue: record.queue,
-            offset: record.offset,
-        });
+        let Some(entry) = state.locate(topic, queue, letter) else { continue };
+        found.extend(letter_at(hosted, entry)?.map(|record| (letter, entry, record)));
     }
-    let command = RedriveDeadLetters { consumer_group: group.id, letters: redriven };
-    match hosted.propose(Command::RedriveDeadLetters(command).encode(hosted.now())).await? {
-        Answer::Redriven(outcomes) => {
-            let done = outcomes.iter().filter(|outcome| **outcome == DeliveryOutcome::Done).count();
-            Ok(u32::try_from(done).unwrap_or(u32::MAX))
+    let outcomes = match state.group_mode(group.id) {
+        GroupMode::Offsets => redrive_by_offsets(hosted, group.id, found).await?,
+        GroupMode::Leases => redrive_by_leases(hosted, (group.id, consumer_group), found).await?,
+    };
+    let redriven = outcomes.iter().filter(|(_, outcome)| *outcome == Ok(true)).count();
+    let open = outcomes.iter().filter(|(letter, _)| !state.is_redriven(topic, *letter));
+    let stranded = Vec::from_iter(open.filter_map(|(letter, outcome)| Some((letter, outcome.err()?))));
+    let Some((first, reason)) = stranded.first() else {
+        return Ok(u32::try_from(redriven).unwrap_or(u32::MAX));
+    };
+    // `ledgermq admin dlq redrive` goes on after an error that says "cannot be redriven".
+    let why = format!(
+        "{} dead letters cannot be redriven, and {redriven} of this request were. The first is {}:{first}: {reason}. They \
+         stay readable in topic {}",
+        stranded.len(),
+        hosted.name,
+        dead_letter_topic(consumer_group)
+    );
+    Err(Refused::new(Code::PreconditionFailed, why).into())
+}
+
+/// For each letter: whether this request redrove it, or why it cannot be redriven.
+type Outcomes = Vec<(QueueOffset, Result<bool, &'static str>)>;
+
+async fn redrive_by_leases(
+    hosted: &HostedGroup,
+    (consumer_group, name): (ConsumerGroupId, &str),
+    found: Vec<(QueueOffset, IndexEntry, DeadLetterRecord)>,
+) -> Result<Outcomes, Ended> {
+    const NEEDS_ORIGINAL: &str = "its message has expired, was purged or was compacted, and below feature level 5 a \
+                                  redrive needs it; run `ledgermq admin cluster upgrade`";
+    let state = &hosted.state;
+    let needs_original = state.feature_level() < features::MESSAGE_ENDS;
+    let (mut letters, mut outcomes) = (Vec::new(), Outcomes::new());
+    for (letter, _, DeadLetterRecord { topic, queue, offset, .. }) in found {
+        if needs_original && state.is_removed(topic, queue, offset) {
+            outcomes.push((letter, Err(NEEDS_ORIGINAL)));
+        } else {
+            letters.push(RedrivenLetter { letter, topic, queue, offset });
         }
-        Answer::Refused(refusal) => Err(refused(refusal, consumer_group).into()),
-        other => Err(unexpected("RedriveDeadLetters", &other)),
     }
+    let command = RedriveDeadLetters { consumer_group, letters: letters.clone() };
+    let applied = match hosted.propose(Command::RedriveDeadLetters(command).encode(hosted.now())).await? {
+        Answer::Redriven(applied) => applied,
+        Answer::Refused(refusal) => return Err(refused(refusal, name).into()),
+        other => return Err(unexpected("RedriveDeadLetters", &other)),
+    };
+    outcomes.extend(letters.iter().zip(applied).map(|(of, outcome)| {
+        let outcome = match outcome {
+            DeliveryOutcome::Done => Ok(true),
+            DeliveryOutcome::AlreadyConsumed => Ok(false),
+            DeliveryOutcome::TopicUnknown => Err("its topic was deleted"),
+            _ if needs_original && state.is_deleted(of.topic, of.queue, of.offset) => Err(NEEDS_ORIGINAL),
+            _ => Err("the consumer group has changed to offsets meanwhile; retry"),
+        };
+        (of.letter, outcome)
+    }));
+    Ok(outcomes)
 }
 
 /// A group that commits offsets gets them by its retry topic.
 async fn redrive_by_offsets(
     hosted: &HostedGroup,
     consumer_group: ConsumerGroupId,
-    (topic, queue): (TopicId, QueueId),
-    letters: &[QueueOffset],
-) -> Result<u32, Ended> {
-    let mut redriven = 0;
-    for &letter in letters {
-        let Some(entry) = hosted.state.locate(topic, queue, letter) else { continue };
-        let Some(record) = letter_at(hosted, entry)? else { continue };
-        let state = &hosted.state;
-        let command = state.plan_give_back(consumer_group, letter, entry.physical, record, hosted.now());
-        redriven += u32::from(send_back::propose(hosted, command).await? == SendBackOutcome::Waits);
+    found: Vec<(QueueOffset, IndexEntry, DeadLetterRecord)>,
+) -> Result<Outcomes, Ended> {
+    let mut outcomes = Outcomes::new();
+    for (letter, entry, record) in found {
+        let command =
+            hosted.state.plan_give_back(consumer_group, letter, entry.physical, record, hosted.now());
+        let outcome = match send_back::propose(hosted, command).await? {
+            SendBackOutcome::Waits => Ok(true),
+            SendBackOutcome::Repeated | SendBackOutcome::DeadLetter => Ok(false),
+            SendBackOutcome::Gone => Err("it has expired or moved meanwhile; retry"),
+            SendBackOutcome::TooMany => Err("too many retries are waiting; retry later"),
+        };
+        outcomes.push((letter, outcome));
     }
-    Ok(redriven)
+    Ok(outcomes)
 }

@@ -17,7 +17,7 @@
 //! | leadership changes | the next leader skips the marked offsets, and lets them expire |
 //! | the dead letter is redriven meanwhile | apply finds it marked, and appends nothing |
 //! | a dead letter cannot be read | it stays, with the later ones and their segments; an error in the log in every pass |
-//! | a waiting retry or the archive pins the log, or at level 4 an open Kafka transaction | the limit is exceeded until that ends |
+//! | the archive pins the log, or at level 4 a waiting retry or an open Kafka transaction | the limit is exceeded until that ends |
 //! | the disk has no room for the copies | there is no plan, and the size limit deletes |
 
 use std::iter::successors;
@@ -33,7 +33,7 @@ use ledgermq_state::{
 };
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};
-use super::records::{copy_of, letter_at, message_bytes, read_record};
+use super::records::{copy_on_full_disk, letter_at, message_bytes, read_record};
 use super::sealing::{kept_room_bytes, read_log};
 
 /// Of one queue in one pass.
@@ -246,7 +246,9 @@ impl LetterQueue {
             });
             let chunk;
             (chunk, rest) = rest.split_at(fitting.count().max(1));
-            let copies = try_join_all(chunk.iter().map(|letter| copy(hosted, letter.record.clone()))).await?;
+            let copies =
+                try_join_all(chunk.iter().map(|letter| copy_on_full_disk(hosted, letter.record.clone())))
+                    .await?;
             let appends = chunk
                 .iter()
                 .zip(copies)
@@ -290,20 +292,5 @@ impl LetterQueue {
             Answer::Refused(_) => Ok(false),
             other => Err(unexpected("SendBack", &other)),
         }
-    }
-}
-
-/// The reference to a new copy of the message; `None` if that cannot be read.
-async fn copy(
-    hosted: &Arc<HostedGroup>,
-    record: DeadLetterRecord,
-) -> Result<Option<DeadLetterRecord>, Ended> {
-    let reader = Arc::clone(hosted);
-    let Ok(Some((copy, reference))) = hosted.beside.run(move || copy_of(&reader, &record)).await? else {
-        return Ok(None);
-    };
-    match hosted.propose_on_full_disk(Command::CopyRecord(copy).encode(hosted.now())).await? {
-        Answer::Copied(physical) => Ok(Some(DeadLetterRecord { physical, ..reference })),
-        other => Err(unexpected("CopyRecord", &other)),
     }
 }

@@ -11,12 +11,13 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::queried_message::Origin;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_state::{
-    FoundRecord, InBatch, IndexEntry, MessageType, PlaceId, RecordAt, SearchKey, StoredMessage, TopicId,
-    TopicView,
+    DeadLetterReason, FoundRecord, InBatch, IndexEntry, MessageType, PlaceId, RecordAt, SearchKey,
+    StoredMessage, TopicId, TopicView,
 };
 
+use super::ends::former_place;
 use super::hosted_group::{Ended, HostedGroup};
-use super::records::{is_batch, open_batch, read_record, record_with};
+use super::records::{is_batch, open_batch, origin_of, read_record, record_with};
 
 const MESSAGES_PER_PAGE_MAX: usize = 256;
 const BODIES_PER_PAGE_MAX: usize = 8;
@@ -76,14 +77,13 @@ pub fn query(
 struct Found<'a> {
     topic: &'a str,
     queue: QueueId,
-    physical: PhysicalOffset,
     /// `None` for one that is not visible.
     place: Option<(QueueOffset, IndexEntry)>,
 }
 
 impl<'a> Found<'a> {
     fn at(topic: &'a TopicView, queue: QueueId, place: (QueueOffset, IndexEntry)) -> Self {
-        Self { topic: &topic.name, queue, physical: place.1.address(), place: Some(place) }
+        Self { topic: &topic.name, queue, place: Some(place) }
     }
 }
 
@@ -124,44 +124,48 @@ impl Page<'_> {
         Ok(None)
     }
 
-    /// The physical offset to go on from, when there may be more.
+    /// In the order of their origins, which no move changes. Returns the origin of the next page, if there may be one.
     fn search_index(
         &mut self,
         topic: &TopicView,
         key: SearchKey<'_>,
         from: u64,
     ) -> Result<Option<u64>, Refused> {
-        let state = &self.hosted.state;
-        // The cursor may be the address of a message inside a batch record.
-        let first = PhysicalOffset(from);
-        let mut from = state.batch_at(first).map_or(first, |batch| batch.physical);
+        let (hosted, mut from) = (self.hosted, PhysicalOffset(from));
         loop {
-            let found = search(self.hosted, topic.id, key, from, self.max);
-            let Some(last) = found.last().map(|last| last.physical) else { return Ok(None) };
-            for record in found {
-                for record in
-                    messages_in(self.hosted, record, key)?.into_iter().filter(|of| of.address() >= first)
-                {
-                    let physical = record.address();
-                    if self.is_full() {
-                        return Ok(Some(physical.get()));
-                    }
-                    let Some(stored) = read_found(self.hosted, record)? else { continue };
-                    if !has_key(&stored, key) || stored.topic != topic.id {
-                        continue;
-                    }
-                    let queue = stored.queue;
-                    let place = place_of(self.hosted, record, &stored);
-                    let is_former_copy = place.is_none()
-                        && state.is_relocated(topic.id)
-                        && (visible_after(&stored).is_none()
-                            || state.place_of_expired(topic.id, queue, physical).is_some());
-                    if !is_former_copy {
-                        self.push(stored, Found { topic: &topic.name, queue, physical, place });
-                    }
+            let (records, until) = match named_place(hosted, topic.id, key) {
+                Some(record) => (vec![record], None),
+                None => hosted.state.search_by_origin(topic.id, key, from, self.max),
+            };
+            let mut messages = Vec::new();
+            for record in records {
+                for message in messages_in(hosted, record, key)? {
+                    messages.push((origin_of(hosted, message.entry())?, message));
                 }
             }
-            from = PhysicalOffset(last.get() + 1);
+            messages.retain(|(origin, _)| *origin >= from && until.is_none_or(|until| *origin < until));
+            messages.sort_by_key(|(origin, _)| *origin);
+            // The log has a moved message until its segment is deleted.
+            let mut shown = None;
+            for (origin, record) in messages {
+                if shown == Some(origin) {
+                    continue;
+                }
+                if self.is_full() {
+                    return Ok(Some(origin.get()));
+                }
+                let Some(stored) = read_found(hosted, record)? else { continue };
+                if !has_key(&stored, key) || stored.topic != topic.id {
+                    continue;
+                }
+                let (queue, place) = (stored.queue, place_of(hosted, record, &stored));
+                if place.is_some() || !has_left(hosted, record, &stored) {
+                    self.push(stored, Found { topic: &topic.name, queue, place });
+                    shown = Some(origin);
+                }
+            }
+            let Some(next) = until else { return Ok(None) };
+            from = next;
         }
     }
 
@@ -173,11 +177,12 @@ impl Page<'_> {
         Ok(())
     }
 
-    fn record(&mut self, physical: PhysicalOffset) -> Result<(), Refused> {
+    fn record(&mut self, origin: PhysicalOffset) -> Result<(), Refused> {
+        let physical = self.hosted.state.current_address(origin);
         if let Some(Located { topic, queue, place, stored, .. }) = locate(self.hosted, physical)?
             && let Some(topic) = self.hosted.state.topic_by_id(topic)
         {
-            self.push(stored, Found { topic: &topic.name, queue, physical, place });
+            self.push(stored, Found { topic: &topic.name, queue, place });
         }
         Ok(())
     }
@@ -227,7 +232,7 @@ impl Page<'_> {
     }
 
     fn push(&mut self, mut stored: StoredMessage, at: Found<'_>) {
-        let Found { topic, queue, physical, place } = at;
+        let Found { topic, queue, place } = at;
         let body_bytes = stored.body.len();
         if self.with_body {
             self.body_bytes += body_bytes;
@@ -252,7 +257,7 @@ impl Page<'_> {
             body: if self.with_body { stored.body } else { bytes::Bytes::new() },
             deliver_at_ms: stored.properties.deliver_at_ms,
             topic: topic.to_owned(),
-            physical_offset: physical.get(),
+            physical_offset: stored.addresses.entry.get(),
             body_encoding: i32::from(stored.body_encoding as u8),
             message_group: stored.properties.message_group,
             origin,
@@ -271,7 +276,7 @@ pub(super) struct Located {
     pub(super) stored: StoredMessage,
 }
 
-/// Returns `None` if no record starts at the offset, which may come from a client.
+/// Returns `None` if no record starts at the offset, which may come from a client, or if its message is deleted.
 pub(super) fn locate(hosted: &HostedGroup, physical: PhysicalOffset) -> Result<Option<Located>, Refused> {
     let state = &hosted.state;
     let Some(bytes) = record_with(hosted, physical)? else { return Ok(None) };
@@ -285,7 +290,29 @@ pub(super) fn locate(hosted: &HostedGroup, physical: PhysicalOffset) -> Result<O
     };
     let single = FoundRecord::single(physical, u32::try_from(bytes.len()).unwrap_or(u32::MAX));
     let record = place.map_or(single, |(_, entry)| entry.into());
-    Ok(read_found(hosted, record)?.map(|stored| Located { record, topic, queue, place, stored }))
+    let is_deleted = |stored: &StoredMessage| match &stored.dead_letter {
+        Some(reference) => {
+            let may_wait = reference.reason == DeadLetterReason::SentBack;
+            !may_wait && state.queue_bounds(topic, queue).is_some_and(|bounds| bounds.start > 0)
+        }
+        None => former_place(hosted, record, stored).is_some(),
+    };
+    let Some(stored) = read_found(hosted, record)? else { return Ok(None) };
+    // Clients know a lite message by the queue of its parent topic.
+    let (queue, place) = match stored.properties.lite_topic.is_some() && stored.dead_letter.is_none() {
+        true => (stored.queue, place.or_else(|| place_of(hosted, record, &stored))),
+        false => (queue, place),
+    };
+    Ok((place.is_some() || !is_deleted(&stored)).then_some(Located { record, topic, queue, place, stored }))
+}
+
+/// For a record that is in no queue: whether its message has moved or was deleted, and is not just invisible.
+fn has_left(hosted: &HostedGroup, record: FoundRecord, stored: &StoredMessage) -> bool {
+    let state = &hosted.state;
+    let is_former_copy = state.is_relocated(stored.topic)
+        && (visible_after(stored).is_none()
+            || state.place_of_expired(stored.topic, stored.queue, record.address()).is_some());
+    is_former_copy || former_place(hosted, record, stored).is_some()
 }
 
 /// The records that may have a message with this id or key, in the order of the log from `from` on. An id that names
@@ -366,7 +393,7 @@ pub(super) fn place_of(
     record: FoundRecord,
     stored: &StoredMessage,
 ) -> Option<(QueueOffset, IndexEntry)> {
-    let (topic, queue, address) = (stored.topic, stored.queue, record.address());
+    let (topic, queue, address) = (stored.topic, hosted.state.queue_of(stored), record.address());
     match record.in_batch {
         Some(_) => hosted.state.place_in_batch(topic, queue, address),
         None => hosted.state.place_of_record(topic, queue, address, visible_after(stored)),

@@ -13,6 +13,7 @@
 //! | [`offsets`] | Pull, and the offsets of queues and groups |
 //! | [`lite`] | SyncLite; removes idle lite topics |
 //! | [`operations`], [`message_query`], [`trace`], [`why`] | what administrators ask of one group |
+//! | [`ends`] | SkipInQueue; why a message was deleted, and recent losses |
 //! | [`inspect`] | what the monitoring calls read: statistics, history, timers, health |
 //! | [`growth`] | more queues for a topic; drives and drains the generations of topics with order |
 //! | [`roster`] | nodes that are added to the group and removed |
@@ -53,6 +54,7 @@ mod dead_letters;
 mod delivery;
 mod directory;
 mod disk_room;
+mod ends;
 mod evacuation;
 mod give_back;
 mod group_admin;
@@ -97,6 +99,7 @@ mod transaction;
 mod transaction_conflicts;
 mod users;
 mod waiters;
+mod waiting_retries;
 mod wanted;
 mod why;
 

@@ -96,6 +96,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::ReadAccess(_)
         | Operation::ReadUsers(_) => false,
         Operation::ChangeTopicConfig(_) | Operation::Cut(_) => false,
+        Operation::SkipInQueue(of) => of.only_count,
         Operation::Catalog(of) => super::catalog::is_read_only(of),
         Operation::Directory(of) => super::directory::is_read_only(of),
         Operation::PartitionGroup(of) => super::kafka::partition_groups::is_read_only(of),
@@ -170,6 +171,7 @@ pub async fn execute(
             &request.topic,
             reset_target(request)?,
         )?),
+        Operation::SkipInQueue(request) => Answered::Skipped(super::ends::skip(hosted, request).await?),
         Operation::QueryMessages(request) => Answered::Messages(message_query::query(hosted, request)?),
         Operation::FindMessages(request) => {
             Answered::FoundMessages(message_find::find(hosted, request).await?)

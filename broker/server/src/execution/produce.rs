@@ -225,9 +225,9 @@ pub async fn store_batch(
     let is_compacted = |name: &TopicName| targets.get(name).is_some_and(|of| of.topic.config.is_compacted());
     let with_tombstones = tombstones_of(&batch.messages, is_compacted);
     let messages = with_tombstones.as_ref().unwrap_or(&batch.messages);
-    let copies = resends::as_copies(hosted, messages, |name| targets.get(name).map(|of| of.topic.id))?;
+    let copies = resends::as_copy_of_batch(hosted, messages, |name| targets.get(name).map(|of| of.topic.id))?;
     let mut sent = Vec::with_capacity(batch.messages.len());
-    for message in copies.as_ref().unwrap_or(messages).iter() {
+    for message in copies.as_deref().unwrap_or(messages) {
         let target = targets.get(&message.topic).ok_or_else(|| topic_not_found(message.topic.as_str()))?;
         check_batch_type(&message.topic, &target.topic)?;
         sent.push(Sent { message, target });

@@ -77,6 +77,8 @@ struct Poll<'a> {
     client: ClientHash,
     wanted: Wanted,
     is_lite: bool,
+    /// Some entries may be those of dead letters, which do not have the size of their messages.
+    has_letters: bool,
     /// A client reads lite topics by name, whatever others of its group read.
     membership: Option<Membership<'a>>,
     /// What the answer holds.
@@ -148,6 +150,7 @@ async fn take(
         client,
         wanted,
         is_lite,
+        has_letters: false,
         membership,
         handed,
         in_flight: None,
@@ -203,7 +206,8 @@ impl<'a> Poll<'a> {
             self.hosted.arrivals.repeat(deliveries.iter().map(|delivery| delivery.granted.epoch), by);
         let again = deliveries.into_iter().zip(handings).filter_map(|(delivery, handing)| {
             let (granted, handing) = (delivery.granted, handing?);
-            let entry = state.locate(topic, granted.queue, granted.offset)?;
+            let entry =
+                state.locate_delivery(self.consumer_group.id, topic, granted.queue, granted.offset)?;
             // Its lease ends, and the receive that gets it then reports the error.
             let stored = read_record(self.hosted, entry).ok()??;
             Some(self.message(stored, granted, (delivery.renewal, handing), entry))
@@ -291,6 +295,8 @@ impl<'a> Poll<'a> {
             entered => entered.flatten(),
         };
         self.batch = grant.messages();
+        self.has_letters = self.topic.name.starts_with(DEAD_LETTER_TOPIC_PREFIX)
+            || self.hosted.state.has_redrives(self.consumer_group.id, self.topic.id);
         let look = self.look(skipped_min).await?;
         if let Look::Delivered { messages, .. } = &look {
             grant.settle(messages);
@@ -389,7 +395,12 @@ impl<'a> Poll<'a> {
             let Some(&lease) = lease else { continue };
             let read = records.take_or_read(self.hosted, *place, *entry).or_else(|error| {
                 // Its kept file may have been replaced while the leases were committed.
-                match self.hosted.state.locate(self.topic.id, place.0, place.1) {
+                match self.hosted.state.locate_delivery(
+                    self.consumer_group.id,
+                    self.topic.id,
+                    place.0,
+                    place.1,
+                ) {
                     Some(moved) if moved != *entry => read_record(self.hosted, moved),
                     _ => Err(error),
                 }
@@ -447,8 +458,7 @@ impl<'a> Poll<'a> {
 
     /// What a message takes in the answer. The entry of a dead letter is a reference to it.
     fn answer_bytes(&self, entry: IndexEntry) -> u64 {
-        let letter =
-            self.topic.name.starts_with(DEAD_LETTER_TOPIC_PREFIX).then(|| letter_at(self.hosted, entry));
+        let letter = self.has_letters.then(|| letter_at(self.hosted, entry));
         message_bytes(
             self.hosted,
             letter.and_then(Result::ok).flatten().map_or(entry, |letter| letter.message()),
@@ -545,12 +555,15 @@ impl<'a> Poll<'a> {
 
     fn message(
         &self,
-        stored: StoredMessage,
+        mut stored: StoredMessage,
         lease: Granted,
         (renewal, handing): (u32, Handing),
         entry: IndexEntry,
     ) -> Delivered {
         self.handed.lock().push(Handed::new(&lease, handing));
+        // A redriven message is the same whether it is read from its queue or from its dead letter.
+        let place = (self.topic.id, lease.queue, lease.offset);
+        stored.dead_letter.take_if(|letter| (letter.topic, letter.queue, letter.offset) == place);
         if lease.attempt == 1 {
             let age_ms = self.hosted.now().saturating_ms_since(entry.stored_at);
             self.hosted.append_room.note_delivery(Duration::from_millis(age_ms));

@@ -244,8 +244,23 @@ pub(super) async fn copy_to_log(hosted: &HostedGroup, reference: &mut DeadLetter
     Ok(())
 }
 
+/// The reference to a new copy of the message; `None` if that cannot be read.
+pub(super) async fn copy_on_full_disk(
+    hosted: &Arc<HostedGroup>,
+    record: DeadLetterRecord,
+) -> Result<Option<DeadLetterRecord>, Ended> {
+    let reader = Arc::clone(hosted);
+    let Ok(Some((copy, reference))) = hosted.beside.run(move || copy_of(&reader, &record)).await? else {
+        return Ok(None);
+    };
+    match hosted.propose_on_full_disk(Command::CopyRecord(copy).encode(hosted.now())).await? {
+        Answer::Copied(physical) => Ok(Some(DeadLetterRecord { physical, ..reference })),
+        other => Err(unexpected("CopyRecord", &other)),
+    }
+}
+
 /// A copy of the message of a reference, and the reference to that copy, which still lacks its address.
-pub(super) fn copy_of(
+fn copy_of(
     hosted: &HostedGroup,
     reference: &DeadLetterRecord,
 ) -> Result<Option<(CopyRecord, DeadLetterRecord)>, Refused> {

@@ -3,7 +3,7 @@
 //! One look, in this order; each step works with what the one before has done to the state:
 //!
 //! 1. expire: minimums of queues move past what their topics keep no longer;
-//! 2. carry: half messages and timers that alone hold old segments are stored once more at the end;
+//! 2. carry: half messages, timers and [waiting retries](super::waiting_retries) that alone hold old segments are stored once more at the end;
 //! 3. release: the oldest byte that is still referred to is written down. From then on every replica
 //!    purges its log and deletes its segments by itself (`raft-store`, `group/schedule`). What is not archived
 //!    is released only on a nearly full disk;
@@ -154,6 +154,8 @@ async fn carry_and_release(hosted: &Arc<HostedGroup>, log_bytes_max: Option<u64>
     }
     // On a nearly full disk it comes out of the room that is left.
     let carry_bytes_max = CARRY_LOOK_BYTES_MAX.min(hosted.group.room_bytes() / 4);
+    let carries_retries = super::waiting_retries::carry(hosted, pins, carry_bytes_max).await?;
+    let pins = if carries_retries { look_at(hosted, BrokerState::log_pins).await? } else { pins };
     let plan = look_at(hosted, move |state| state.carry_plan(&pins, settings.segment_bytes, carry_bytes_max))
         .await?;
     let carries = !plan.records.is_empty();

@@ -114,7 +114,7 @@ fn begin(
         let state = wire::TraceState {
             next_index: index.get(),
             topic: topic.name.clone(),
-            queue: stored.queue.get(),
+            queue: hosted.state.queue_of(stored).get(),
             offset: place.map(|(offset, _)| offset.get()),
             visible_ms: place.map_or(0, |(_, entry)| entry.stored_at.get()),
             deliver_at_ms: stored.properties.deliver_at_ms,

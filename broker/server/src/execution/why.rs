@@ -9,13 +9,14 @@ use ledgermq_common::times::{self, date_of};
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
-    DeliveryState, FoundRecord, MessageType, StoredMessage, TimerState, TopicId, TopicView, Visibility,
+    DeliveryState, ExpiryCause, FoundRecord, MessageType, StoredMessage, TimerState, TopicId, TopicView,
+    Visibility,
 };
 
 use super::coordinator::members;
-use super::dead_letters;
 use super::hosted_group::HostedGroup;
 use super::message_query::{place_of, with_id};
+use super::{dead_letters, ends};
 
 /// Records with the hash of the message id.
 const CANDIDATES_MAX: usize = 256;
@@ -96,12 +97,12 @@ impl Investigation<'_> {
         record: FoundRecord,
         stored: &StoredMessage,
     ) -> Result<(QueueId, QueueOffset), Verdict> {
-        let (state, queue) = (&self.hosted.state, stored.queue);
+        let (state, queue) = (&self.hosted.state, self.hosted.state.queue_of(stored));
         self.part.found = true;
         self.explanation.group = self.hosted.name.to_string();
-        self.explanation.queue = Some(queue.get());
-        self.fact("stored at physical offset", record.address());
-        self.fact("queue", queue);
+        self.explanation.queue = Some(stored.queue.get());
+        self.fact("stored at physical offset", stored.addresses.entry);
+        self.fact("queue", stored.queue);
         self.fact("tag", stored.properties.tag.clone().unwrap_or_default());
         let deliver_at = stored.properties.deliver_at_ms.map(UnixMillis);
         if let Some(deliver_at) = deliver_at {
@@ -126,6 +127,17 @@ impl Investigation<'_> {
             self.fact("offset", offset);
             self.fact("visible since", entry.stored_at);
             return Ok((queue, offset));
+        }
+        if let Some(place) = ends::former_place(self.hosted, record, stored) {
+            let (code, verdict) = match ends::cause(self.hosted, topic, queue, place) {
+                Some(ExpiryCause::Time | ExpiryCause::QueueSize(_)) => (MessageState::Expired, "it expired"),
+                Some(ExpiryCause::Request) => (MessageState::Purged, "it was purged"),
+                Some(ExpiryCause::Size) => {
+                    (MessageState::DeletedBySize, "the size limit of the log deleted it")
+                }
+                None => (MessageState::Deleted, "it is not in its queue"),
+            };
+            return Err((code, verdict.to_owned()));
         }
         let former = state.place_of_expired(topic, queue, record.address());
         let is_removed = |(offset, _): (QueueOffset, _)| {
@@ -186,7 +198,13 @@ impl Investigation<'_> {
             self.fact("dead letter", &letter.text);
         }
         let is_committed = group_offset.is_some_and(|at| at > offset);
-        let consumed = match state.delivery_state(group.id, topic, queue, offset) {
+        let delivery = state.delivery_state(group.id, topic, queue, offset);
+        let has_ended = delivery == DeliveryState::Consumed || is_committed;
+        if let Some(at) = state.skipped_at(group.id, topic, queue, offset).filter(|_| has_ended) {
+            self.explanation.at_ms = Some(at.get());
+            return (MessageState::Skipped, format!("an operator skipped it at {}", date_of(at)));
+        }
+        let consumed = match delivery {
             DeliveryState::NeverDelivered if is_committed => {
                 (MessageState::OffsetCommitted, "consumed: the group has committed an offset after it")
             }

@@ -253,6 +253,18 @@ fn expose_topic_configs(node: &Node, out: &mut Exposition) {
             family.sample(&[hosted.name().as_str(), &topic], messages);
         }
     }
+    let mut family = out.family(metrics::ledgermq_lost_unread_messages);
+    for lost in led.iter().flat_map(|hosted| hosted.unread_losses()).take(CONSUMPTION_SERIES_MAX) {
+        let mut labels = vec![lost.consumer_group.as_str(), &lost.topic, &lost.group];
+        labels.extend(lost.is_of_kafka.then_some("kafka"));
+        family.sample(&labels, lost.messages);
+    }
+    let mut family = out.family(metrics::ledgermq_size_limit_deleted_messages);
+    for hosted in &led {
+        for (topic, messages) in hosted.size_losses().into_iter().take(CONSUMPTION_SERIES_MAX) {
+            family.sample(&[hosted.name().as_str(), &topic], messages);
+        }
+    }
     let mut family = out.family(metrics::ledgermq_write_perm_wiped);
     for hosted in &led {
         let is_wiped = hosted.state().revoked_perm() & ledgermq_common::topic_config::perm::WRITE != 0;

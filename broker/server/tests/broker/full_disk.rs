@@ -5,12 +5,14 @@ use ledgermq_broker::BrokerConfig;
 use ledgermq_proto::admin::SetTopicRetentionRequest;
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::rocketmq::{Code, SendMessageResponse};
+use serde_json::json;
 use tokio::runtime::Runtime;
 use tonic::transport::Endpoint;
 
 use crate::support::client::{Receive, code, id, message};
 use crate::support::small_disk::SmallDisk;
 use crate::support::{Client, Cluster, Node, eventually};
+use crate::{kept_files, support};
 
 const DISK_MIB: u64 = 176;
 const BODY_BYTES: usize = 64 << 10;
@@ -123,6 +125,38 @@ fn a_shorter_retention_frees_a_full_disk_while_the_broker_runs() {
     bed.fill(&client);
     bed.keep(0, 1_000);
     bed.wait_taken(&client, "after");
+}
+
+#[test]
+fn a_purge_frees_a_full_disk_although_another_topic_has_an_older_message() {
+    let Some(bed) = Bed::start(1, |config| config.topics.retention_check_ms = 200) else { return };
+    let client = bed.client(0);
+    bed.runtime.block_on(client.send(message("orders", "first", "first")));
+    bed.fill(&client);
+    bed.runtime.block_on(support::purge(&bed.cluster, 0, "t"));
+    bed.wait_taken(&client, "after");
+    let (_, orders) = bed.runtime.block_on(client.receive("orders", "readers", Receive::default()));
+    assert_eq!(Vec::from_iter(orders.iter().map(id)), ["first"]);
+}
+
+#[test]
+fn a_table_with_default_settings_is_compacted_while_its_live_values_still_fit() {
+    const KEYS: usize = 40;
+    let Some(bed) = Bed::start(1, kept_files::settings) else { return };
+    bed.disks[0].resize(256);
+    let (client, node, body) = (bed.client(0), &bed.cluster.nodes[0], "x".repeat(1 << 20));
+    assert_eq!(code(bed.send(&client, "first", "first").status.as_ref()), Code::Ok);
+    kept_files::configure(node, "t", json!({ "cleanup.policy": "compact" }));
+    for number in 0..300 {
+        let mut update = message("t", &number.to_string(), &body);
+        update.system_properties.as_mut().expect("system properties").keys =
+            vec![(number % KEYS).to_string()];
+        eventually("room for an update", || {
+            let sent = bed.runtime.block_on(client.try_send(vec![update.clone()])).expect("an answer");
+            (code(sent.status.as_ref()) == Code::Ok).then_some(())
+        });
+    }
+    assert!(node.hosted().state().kept_files().disk_bytes() >= (KEYS as u64) << 20);
 }
 
 #[test]

@@ -70,6 +70,11 @@ pub(crate) fn compact_a_table(node: &Node, runtime: &Runtime) {
 
 /// Fills a segment and a half with a topic, and deletes that topic.
 pub(crate) fn fill_with_garbage(cluster: &Cluster, runtime: &Runtime) {
+    fill_with_bulk(cluster, runtime);
+    delete_bulk(&cluster.nodes[cluster.leader()], runtime);
+}
+
+fn fill_with_bulk(cluster: &Cluster, runtime: &Runtime) {
     runtime.block_on(async {
         let node = &cluster.nodes[cluster.leader()];
         let (client, large) = (Client::connect(&node.client_addr()).await, "x".repeat(1 << 20));
@@ -80,6 +85,11 @@ pub(crate) fn fill_with_garbage(cluster: &Cluster, runtime: &Runtime) {
                 eventually("a snapshot", || node.hosted().group().status().snapshot);
             }
         }
+    });
+}
+
+fn delete_bulk(node: &Node, runtime: &Runtime) {
+    runtime.block_on(async {
         admin(node)
             .await
             .delete_topic(DeleteTopicRequest { name: "bulk".to_owned() })
@@ -104,7 +114,7 @@ fn kept_files(node: &Node) -> Vec<PathBuf> {
 }
 
 /// The bodies, and the problems.
-fn export(node: &Node, topic: &str) -> (Vec<String>, Vec<String>) {
+pub(crate) fn export(node: &Node, topic: &str) -> (Vec<String>, Vec<String>) {
     let source = eventually("the log to be closed", || Source::of_node(&node.config, &[]).ok());
     let (filter, mut bodies) =
         (offline::messages::Filter { topics: vec![topic.to_owned()], ..Default::default() }, Vec::new());
@@ -366,9 +376,10 @@ fn an_export_omits_the_expired_messages_of_a_kept_file() {
 fn an_export_has_all_relocated_messages_that_share_an_id() {
     let (runtime, mut cluster) = (Runtime::new().expect("a runtime"), Cluster::start_with(1, settings));
     let (topic, bodies) = send_reminders(&cluster.nodes[0], &runtime);
-    fill_with_garbage(&cluster, &runtime);
+    fill_with_bulk(&cluster, &runtime);
     let node = &mut cluster.nodes[0];
     relocate_reminders(node, &runtime, topic);
+    delete_bulk(node, &runtime);
     await_deletion(node);
     node.shut_down();
     assert_eq!(export(node, "later"), (bodies, Vec::new()));

@@ -26,6 +26,7 @@ mod links;
 mod lite;
 mod members;
 mod monitoring;
+mod moved_messages;
 mod mqtt;
 mod offsets;
 mod one_node;

@@ -147,6 +147,56 @@ fn a_reset_reaches_each_kind_of_consumer_on_another_node_and_later_commits_count
 }
 
 #[test]
+fn a_skip_reaches_a_running_consumer_that_commits_or_broadcasts() {
+    use ledgermq_proto::admin::SkipMessagesRequest;
+    for (message_model, code) in [
+        (MessageModel::Clustering, response::PULL_OFFSET_MOVED),
+        (MessageModel::Broadcasting, response::PULL_RETRY_IMMEDIATELY),
+    ] {
+        let (cluster, _tool) = filled(1);
+        let subscription = ledgermq_remoting::bodies::Subscription {
+            topic: TOPIC.to_owned(),
+            sub_string: "*".to_owned(),
+            ..Default::default()
+        };
+        let member = ConsumerData {
+            group_name: GROUP.to_owned(),
+            consume_type: ConsumeType::Push,
+            message_model,
+            consume_from_where: ConsumeFrom::FirstOffset,
+            subscription_data_set: vec![subscription],
+            unit_mode: false,
+        };
+        let heartbeat = Heartbeat {
+            client_id: "one".to_owned(),
+            consumer_data_set: vec![member],
+            ..Heartbeat::default()
+        };
+        let mut consumer = connect(&cluster, 0);
+        assert_eq!(
+            consumer.call_with(request::HEART_BEAT, &Nothing, heartbeat.write()).code,
+            response::SUCCESS
+        );
+        assert_eq!(pull(&mut consumer, 0), (response::SUCCESS, 3));
+        consumer.send(request::PULL_MESSAGE, &from(3), "");
+        let request = SkipMessagesRequest {
+            consumer_group: GROUP.to_owned(),
+            topic: TOPIC.to_owned(),
+            group: "g".to_owned(),
+            through: Some(1),
+            ..Default::default()
+        };
+        let skipped = block_on(async {
+            let mut admin = admin(&cluster, 0).await;
+            let created_ms = admin.preview_skip(request.clone()).await?.into_inner().created_ms;
+            admin.skip_messages(SkipMessagesRequest { created_ms, ..request }).await
+        });
+        assert_eq!(skipped.expect("a skip").into_inner().skipped, 2);
+        assert_eq!(outcome(&next(&mut consumer, Frame::is_answer)), (code, 2), "{message_model:?}");
+    }
+}
+
+#[test]
 fn a_reset_reaches_a_consumer_that_does_not_pull_and_one_that_reconnects() {
     let (cluster, mut tool) = filled(1);
     let mut stuck = push_consumer(&cluster, 0, "one");

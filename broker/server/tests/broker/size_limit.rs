@@ -1,5 +1,6 @@
 //! `topics.retention_bytes` deletes expired bytes before retained messages, whatever pins the oldest segment.
 
+use ledgermq_common::FeatureLevel;
 use ledgermq_proto::admin::{
     CreateTopicRequest, DeadLetter, ListDeadLettersRequest, RedriveDeadLettersRequest,
 };
@@ -20,25 +21,48 @@ struct Bed {
     cluster: Cluster,
     runtime: Runtime,
     segments_max: usize,
+    leader: usize,
 }
 
 impl Bed {
     /// The topic `ledger` has one message, and keeps it for a year.
     fn start(segments_max: usize) -> Self {
-        let cluster = Cluster::start_with(1, |config| {
+        Self::on(Self::configured(1, segments_max).started(), segments_max)
+    }
+
+    fn at_level_4(segments_max: usize) -> Self {
+        let mut cluster = Self::configured(2, segments_max);
+        // The group has no leader before both run, so it begins at the first level.
+        for node in &mut cluster.nodes {
+            node.start();
+            node.hosted().begin();
+        }
+        cluster.wait_ready();
+        let hosted = cluster.nodes[cluster.leader()].hosted();
+        let raise = hosted.raise_feature_level(FeatureLevel::new(4));
+        Runtime::new().expect("a runtime").block_on(raise).expect("raised");
+        assert_eq!(hosted.state().feature_level(), FeatureLevel::new(4));
+        Self::on(cluster, segments_max)
+    }
+
+    fn configured(nodes: usize, segments_max: usize) -> Cluster {
+        Cluster::configured(nodes, |config| {
             kept_files::settings(config);
             config.topics.retention_bytes = segments_max as u64 * SEGMENT_BYTES;
-        });
-        let runtime = Runtime::new().expect("a runtime");
-        let client = runtime.block_on(Client::connect(&cluster.nodes[0].client_addr()));
-        let bed = Self { client, cluster, runtime, segments_max };
+        })
+    }
+
+    fn on(cluster: Cluster, segments_max: usize) -> Self {
+        let (runtime, leader) = (Runtime::new().expect("a runtime"), cluster.leader());
+        let client = runtime.block_on(Client::connect(&cluster.nodes[leader].client_addr()));
+        let bed = Self { client, cluster, runtime, segments_max, leader };
         bed.send("ledger", "before");
         configure(bed.node(), "ledger", json!({ "retention.ms": "31536000000" }));
         bed
     }
 
     fn node(&self) -> &Node {
-        &self.cluster.nodes[0]
+        &self.cluster.nodes[self.leader]
     }
 
     fn send(&self, topic: &str, text: &str) {
@@ -117,6 +141,17 @@ impl Bed {
 #[test]
 fn a_ledger_and_the_dead_letters_outlast_expired_traffic_and_the_limit_holds() {
     let bed = Bed::start(4);
+    assert_eq!(outlast_expired_traffic(&bed), [0, 1, 2, 3]);
+}
+
+#[test]
+fn at_feature_level_4_they_do_so_at_new_offsets() {
+    let offsets = outlast_expired_traffic(&Bed::at_level_4(4));
+    assert!(offsets.len() == 3 && offsets[0] >= 4, "{offsets:?}");
+}
+
+/// Returns the offsets of the dead letters.
+fn outlast_expired_traffic(bed: &Bed) -> Vec<u64> {
     bed.fill("clicks", 52);
     await_deletion(bed.node());
     bed.send("jobs", "redriven");
@@ -145,9 +180,10 @@ fn a_ledger_and_the_dead_letters_outlast_expired_traffic_and_the_limit_holds() {
     bed.await_limit();
     assert_eq!(read(bed.node(), "ledger"), ["before", "after"]);
     assert_eq!(open(bed.letters()), before);
-    assert_eq!(bed.letter_bodies(), ["poison", "a=1", "b=2"]);
+    assert_eq!(bed.letter_bodies(), ["redriven", "poison", "a=1", "b=2"][4 - bed.letters().len()..]);
     assert_eq!(bed.redrive(), 3);
     assert_eq!(Vec::from_iter(bed.receive("jobs", 8).iter().map(id)), ["poison"]);
+    bed.letters().iter().map(|letter| letter.offset).collect()
 }
 
 #[test]
@@ -166,7 +202,7 @@ fn a_dead_letter_before_a_log_that_is_mostly_retained_displaces_nothing() {
 
 #[test]
 fn a_message_that_cannot_move_takes_no_other_one_with_it() {
-    let bed = Bed::start(4);
+    let bed = Bed::at_level_4(4);
     bed.send("jobs", "done");
     assert_eq!(bed.receive("jobs", 1).len(), 1);
     for (name, message_type) in [("replies", MessageType::Lite), ("%DLQ%workers", MessageType::Normal)] {
@@ -190,7 +226,7 @@ fn a_message_that_cannot_move_takes_no_other_one_with_it() {
 
 #[test]
 fn a_dead_letter_moves_only_once_while_something_else_pins_the_log() {
-    let bed = Bed::start(4);
+    let bed = Bed::at_level_4(4);
     let mut client = kafka::client::Client::of(bed.node());
     client.create("transfers");
     kafka::open_transaction(&mut client);

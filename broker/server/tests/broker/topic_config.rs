@@ -3,7 +3,7 @@
 
 use ledgermq_broker::config::GroupEntry;
 use ledgermq_common::topic_config::{
-    MESSAGE_TYPE, PERM, READ_QUEUES, RESERVE_TIME, RETENTION_MS, WRITE_QUEUES,
+    CLEANUP_POLICY, MESSAGE_TYPE, PERM, READ_QUEUES, RESERVE_TIME, RETENTION_MS, WRITE_QUEUES,
 };
 use ledgermq_proto::admin::{
     ConfigureTopicRequest, ShowRetentionRequest, ShowTopicConfigRequest, ShowTopicRequest,
@@ -388,5 +388,30 @@ async fn a_fifo_topic_shrinks_under_a_backlog_and_keeps_its_order() {
         }
     }
     assert!(taken.values().all(|numbers| numbers == &[0, 1, 2]), "{taken:?}");
+    stop(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compacted_topic_keeps_all_of_its_queues_open() {
+    let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.expect("a cluster");
+    Client::connect(&cluster.nodes[0].client_addr()).await.send(message("balances", "id", "100")).await;
+    let mut admin = admin(&cluster, 0).await;
+    let steps = [
+        (WRITE_QUEUES.to(2), true),
+        (CLEANUP_POLICY.to("compact"), false),
+        (WRITE_QUEUES.to(4), true),
+        (CLEANUP_POLICY.to("compact"), true),
+        (WRITE_QUEUES.to(2), false),
+        (READ_QUEUES.to(2), false),
+        (READ_QUEUES.to(8), false),
+    ];
+    for (setting, is_allowed) in steps {
+        let changed = admin.configure_topic(change("balances", &[], std::slice::from_ref(&setting))).await;
+        let reason = changed.err().map(|status| status.message().to_owned());
+        assert_eq!(reason.is_none(), is_allowed, "{setting:?}: {reason:?}");
+        assert!(reason.is_none_or(|reason| reason.contains("a compacted topic must use all of its queues")));
+    }
+    let grown = change("balances", &[], &[READ_QUEUES.to(8), WRITE_QUEUES.to(8)]);
+    admin.configure_topic(grown).await.expect("more queues");
     stop(cluster).await;
 }

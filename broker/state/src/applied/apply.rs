@@ -159,6 +159,7 @@ impl Applied {
             Command::ForbidTopic(command) => self.forbid_topic(command),
             Command::ClearConsumerGroup(command) => Ok(self.clear_consumer_group(command)),
             Command::ResetProgress(command) => self.reset_progress(&command, effects),
+            Command::SkipMessages(command) => self.skip_messages(&command, effects),
             Command::ExpireMessages(command) => self.expire(&command, effects),
             Command::SetTopicRetention(command) => self.set_topic_retention(command),
             Command::CarryRecords(command) => Ok(self.carry(&command, payload_at)),
@@ -193,6 +194,7 @@ impl Applied {
             Command::UnlockQueues(command) => Ok(self.unlock_queues(&command, effects)),
             Command::SetGroupMode(command) => self.set_group_mode(command, effects),
             Command::SendBack(command) => self.send_back(&command, payload_at, effects),
+            Command::CarryRetry(command) => Ok(self.carry_retry(&command, payload_at)),
             Command::TakeRetries(command) => self.take_retries(&command, effects),
             Command::CreateMixedTopic(command) => self.create_mixed_topic(command),
             Command::SetMixedTopic(command) => self.set_mixed_topic(command),
@@ -442,6 +444,8 @@ impl Applied {
         self.drop_retained_of(id);
         self.drop_keeping_of_topic(id);
         self.drop_expired_unread(|_, topic| topic == id);
+        self.drop_ends_of_topic(id);
+        self.end_redrives_from(id, u64::MAX, false);
         self.drop_lite_topics(id);
         self.drop_offsets(|_, topic| topic == id);
         self.drop_filters(|_, topic| topic == id);
@@ -494,6 +498,7 @@ impl Applied {
         self.drop_offsets(|group, _| group == id);
         self.drop_filters(|group, _| group == id);
         self.drop_expired_unread(|group, _| group == id);
+        self.drop_ends_where(|group, _| group == id);
         self.drop_drained(|group, _| group == id);
         self.drop_members(id);
         self.drop_share_group(id);

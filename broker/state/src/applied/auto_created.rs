@@ -95,7 +95,7 @@ impl Applied {
 
     /// Unlike `delete_consumer_group`, this visits only the records of the listed groups.
     pub(super) fn expire_consumer_groups(&mut self, command: &ExpireConsumerGroups) -> Answer {
-        let mut expired = Vec::new();
+        let (mut expired, mut ids) = (Vec::new(), std::collections::BTreeSet::new());
         for &id in &command.consumer_groups {
             if !self.may_expire(id) {
                 continue;
@@ -115,7 +115,9 @@ impl Applied {
             self.drop_mode(id);
             self.clear_auto_created(id);
             expired.push(group.name.clone());
+            ids.insert(id);
         }
+        self.drop_ends_where(|group, _| ids.contains(&group));
         Answer::ConsumerGroupsExpired(expired)
     }
 }

@@ -7,12 +7,27 @@
 //! A redriven letter becomes a delivery of the original place whose lease has ended, so the group gets
 //! it again and no other group does; its attempts are counted afresh. Which letters were redriven is
 //! the progress of a consumer group of the system's own in the dead-letter topic.
+//!
+//! From [`features::MESSAGE_ENDS`] on, such a delivery also names its letter, and is read from there once the
+//! original has expired, was purged or was compacted. Its lease may therefore be below the minimum of its queue.
+//!
+//! | Record | Key | Value |
+//! |---|---|---|
+//! | `Redriven` | `e` 5, consumer group u32, topic u32, queue u32, offset u64 | dead-letter topic u32, offset u64 |
+//!
+//! | While the original is gone | The delivery |
+//! |---|---|
+//! | the letter leaves its queue too | ends, and counts as expired unread |
+//! | the group is reset, or changes to offsets | ends, and the letter can be redriven again |
 
-use ledgermq_common::names::dead_letter_topic;
+use std::ops::Range;
+
+use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, dead_letter_topic};
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, features};
 
 use super::Applied;
 use super::apply::Effects;
+use super::ends::QueueOfGroup;
 use super::lite::is_lite;
 use super::progress::Lease;
 use crate::answer::{Answer, DeliveryOutcome, Refusal};
@@ -23,12 +38,17 @@ use crate::command::{
 use crate::consume_queue::{IndexEntry, QueueKey};
 use crate::defects::{self, Defect};
 use crate::names::{AttemptHash, ClientHash, ConsumerGroupId, DeliveryEpoch, OrderKey, TopicId};
-use crate::records::RecordKey;
+use crate::records::{RecordKey, in_map};
 
 /// Its progress in a dead-letter topic says which letters were redriven. Clients cannot use the name.
 pub const REDRIVE_CONSUMER_GROUP: &str = "CID_RMQ_SYS_REDRIVE";
 /// A dead-letter topic has one queue.
 pub(crate) const DEAD_LETTER_QUEUE: QueueId = QueueId(0);
+
+/// A dead-letter topic, and an offset in its queue.
+pub(crate) type Source = (TopicId, u64);
+
+in_map! { Redriven: b"e\x05", (QueueOfGroup, u64) => Source, redriven }
 
 /// Whether a group gets a message again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +116,8 @@ impl Applied {
         // The message was relocated after the leader had located it, and the letter would refer to deleted bytes.
         let is_released = letter.record.physical < self.keeping.progress.released_below
             && (self.keeping.relocations.contains_key(&(topic, letter.queue.get()))
-                || self.keeping.seals.contains_key(&(topic, letter.queue.get())));
+                || self.keeping.seals.contains_key(&(topic, letter.queue.get()))
+                || self.redriven.contains_key(&((group, topic, letter.queue.get()), letter.offset.get())));
         match self.find_delivery(group, topic, letter.queue, letter.offset, letter.epoch) {
             Ok(_) if is_released => DeliveryOutcome::Stale,
             Ok((lease, subscription)) => {
@@ -108,6 +129,7 @@ impl Applied {
                     subscription.end_lease(letter.queue, letter.offset, lease);
                 }
                 self.dirty.insert(RecordKey::Progress((group, topic, letter.queue.get())));
+                self.forget_redrive((group, topic, letter.queue.get()), letter.offset.get());
                 DeliveryOutcome::Done
             }
             Err(outcome) => outcome,
@@ -188,20 +210,21 @@ impl Applied {
         if self.by_offsets.contains_key(&group) {
             return DeliveryOutcome::NeverDelivered;
         }
-        let end =
-            self.topics.get(&letters).and_then(|topic| topic.queues.first()).map_or(0, |queue| queue.max);
-        if letter.letter.get() >= end {
+        let retained = self.range(letters, DEAD_LETTER_QUEUE.get()).unwrap_or_default();
+        if letter.letter.get() >= retained.max {
             return DeliveryOutcome::NeverDelivered;
         }
         let queue = letter.queue.get();
         let Some(range) = self.range(letter.topic, queue) else { return DeliveryOutcome::TopicUnknown };
-        if !(range.min..range.max).contains(&letter.offset.get()) {
+        let source = self.records_ends().then_some((letters, letter.letter.get()));
+        if letter.offset.get() >= range.max || (letter.offset.get() < range.min && source.is_none()) {
             return DeliveryOutcome::NeverDelivered;
         }
-        if !self.mark_redriven(letters, redriver, letter.letter) {
+        let has_expired = source.is_some() && letter.letter.get() < retained.min;
+        if has_expired || !self.mark_redriven(letters, redriver, letter.letter) {
             return DeliveryOutcome::AlreadyConsumed;
         }
-        self.offer_again(group, (letter.topic, letter.queue, letter.offset), 0, effects);
+        self.offer_again(group, (letter.topic, letter.queue, letter.offset), 0, source, effects);
         DeliveryOutcome::Done
     }
 
@@ -211,11 +234,12 @@ impl Applied {
         group: ConsumerGroupId,
         (topic, queue, offset): (TopicId, QueueId, QueueOffset),
         attempt: u32,
+        source: Option<Source>,
         effects: &mut Effects,
     ) -> Offered {
         let (queue, offset) = (queue.get(), offset.get());
         let Some(range) = self.range(topic, queue) else { return Offered::TopicGone };
-        if !(range.min..range.max).contains(&offset) {
+        if offset >= range.max || (offset < range.min && source.is_none()) {
             return Offered::Expired;
         }
         let lease = Lease {
@@ -236,7 +260,15 @@ impl Applied {
         self.dirty.insert(RecordKey::Progress((group, topic, queue)));
         let progress = subscription.progress_mut(queue, range.min);
         // A group that was reset has it before it again, or has it leased: nothing is lost.
-        if progress.is_unseen(offset) || progress.leases.contains_key(&offset) {
+        if progress.is_unseen(offset) {
+            return Offered::Yes;
+        }
+        if let Some(source) = source {
+            let key = ((group, topic, queue), offset);
+            self.redriven.entry(key).and_modify(|known| *known = source.max(*known)).or_insert(source);
+            self.dirty.insert(RecordKey::Redriven(key));
+        }
+        if progress.leases.contains_key(&offset) {
             return Offered::Yes;
         }
         progress.leases.insert(offset, lease);
@@ -246,6 +278,74 @@ impl Applied {
         if is_lite(queue) {
             effects.lite.extend(self.lite.readers_of_group(topic, queue, group));
         }
+        self.forget_skips((group, topic, queue), offset..offset + 1);
         Offered::Yes
+    }
+
+    /// The offsets `within` whose deliveries are open and name a dead letter.
+    pub(super) fn open_redrives(&self, key: QueueOfGroup, within: Range<u64>) -> Vec<u64> {
+        let offsets =
+            self.redriven.range((key, within.start)..(key, within.end)).map(|((_, offset), _)| *offset);
+        offsets
+            .filter(|offset| self.progress_of(key).is_some_and(|of| of.leases.contains_key(offset)))
+            .collect()
+    }
+
+    pub(super) fn forget_redrive(&mut self, key: QueueOfGroup, offset: u64) {
+        if self.redriven.remove(&(key, offset)).is_some() {
+            self.dirty.insert(RecordKey::Redriven((key, offset)));
+        }
+    }
+
+    pub(super) fn forget_redrives(&mut self, key: QueueOfGroup, within: Range<u64>) {
+        let known = self.redriven.range((key, within.start)..(key, within.end));
+        for offset in Vec::from_iter(known.map(|((_, offset), _)| *offset)) {
+            self.forget_redrive(key, offset);
+        }
+    }
+
+    /// Takes its dead letter from a delivery. Returns whether that ended it, because its original is gone.
+    fn detach_redrive(&mut self, key @ (group, topic, queue): QueueOfGroup, offset: u64) -> bool {
+        self.forget_redrive(key, offset);
+        let is_gone = self.range(topic, queue).is_some_and(|range| offset < range.min);
+        let lease = self.progress_of(key).and_then(|of| of.leases.get(&offset)).copied().filter(|_| is_gone);
+        let Some((lease, subscription)) = lease.zip(self.subscriptions.get_mut(&(group, topic))) else {
+            return false;
+        };
+        subscription.end_lease(QueueId(queue), QueueOffset(offset), lease);
+        self.dirty.insert(RecordKey::Progress(key));
+        true
+    }
+
+    /// The messages of a topic below `min` are gone, and may have been dead letters.
+    pub(super) fn end_redrives_from(&mut self, letters: TopicId, min: u64, is_loss: bool) {
+        if self.topics.get(&letters).is_some_and(|topic| !topic.name.starts_with(DEAD_LETTER_TOPIC_PREFIX)) {
+            return;
+        }
+        let ended = self.redriven.iter().filter(|(_, source)| source.0 == letters && source.1 < min);
+        for (key, offset) in Vec::from_iter(ended.map(|(key, _)| *key)) {
+            if self.detach_redrive(key, offset) && is_loss {
+                self.note_unread_loss(key.0, key.1, 1);
+            }
+        }
+    }
+
+    /// The group is about to lose its leases in these queues. No position leads back to a message that is gone, so its
+    /// dead letter is open again.
+    pub(super) fn reopen_letters(&mut self, group: ConsumerGroupId, topic: TopicId, queues: Range<u32>) {
+        let all = ((group, topic, queues.start), 0)..((group, topic, queues.end), 0);
+        for ((key, offset), (letters, letter)) in
+            Vec::from_iter(self.redriven.range(all).map(|(key, of)| (*key, *of)))
+        {
+            if !self.detach_redrive(key, offset) {
+                continue;
+            }
+            let (redriver, queue) = (self.redriver(), DEAD_LETTER_QUEUE.get());
+            let redriven = self.subscriptions.entry((redriver, letters)).or_default().progress_mut(queue, 0);
+            if !redriven.is_unseen(letter) {
+                redriven.holes.insert(letter, letter + 1);
+            }
+            self.dirty.insert(RecordKey::Progress((redriver, letters, queue)));
+        }
     }
 }

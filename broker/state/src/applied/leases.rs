@@ -80,6 +80,7 @@ impl Applied {
                             self.see_for_all(topic, entry.queue, entry.offset);
                         }
                         self.dirty.insert(RecordKey::Progress((group, topic, entry.queue.get())));
+                        self.forget_redrive((group, topic, entry.queue.get()), entry.offset.get());
                         // What waited for this one in order may go now.
                         if lease.order != OrderKey(0) {
                             self.released(group, topic, entry.queue, effects);

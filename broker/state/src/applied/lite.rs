@@ -486,6 +486,7 @@ impl Applied {
             let Some(lite) = self.lite.topics.remove(&(topic, queue)) else { continue };
             self.lite.names.remove(&(topic, lite.name));
             self.drop_seal((topic, queue));
+            self.drop_deletions(topic, queue);
             self.dirty.insert(RecordKey::LiteTopic((topic, queue)));
             let groups: Vec<ConsumerGroupId> = self.consumer_groups.keys().copied().collect();
             for group in groups {

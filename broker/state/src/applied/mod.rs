@@ -14,6 +14,7 @@ mod batch;
 pub(crate) mod catalog;
 pub(crate) mod dead_letters;
 pub(crate) mod directory;
+pub(crate) mod ends;
 mod fences;
 mod filters;
 pub(crate) mod generations;
@@ -164,6 +165,9 @@ pub(crate) struct Applied {
     pub(crate) generations: AllGenerations,
     pub(crate) keys: KeyIndex,
     pub(crate) keeping: Keeping,
+    pub(crate) ends: ends::Ends,
+    /// The dead letter from which each open redrive is delivered once its original is gone.
+    pub(crate) redriven: BTreeMap<(ends::QueueOfGroup, u64), dead_letters::Source>,
     /// Those of this replica.
     pub(crate) kept: Arc<crate::kept::KeptFiles>,
     /// Where the command that is being applied starts.

@@ -184,6 +184,7 @@ impl Applied {
     fn go_on_by_offsets(&mut self, group: ConsumerGroupId) -> BTreeSet<TopicId> {
         let received = self.received_topics(group);
         for &topic in &received {
+            self.reopen_letters(group, topic, 0..super::lite::LITE_QUEUE_MIN);
             let Some(subscription) = self.subscriptions.remove(&(group, topic)) else { continue };
             let queues = self.topics.get(&topic).map(|topic| topic.queues.clone()).unwrap_or_default();
             for (queue, range) in (0u32..).zip(queues) {
@@ -226,7 +227,7 @@ impl Applied {
     }
 
     /// What was committed with knowledge of an earlier reset counts no more.
-    fn mark_reset(&mut self, group: ConsumerGroupId, topic: TopicId, queue: u32) {
+    pub(super) fn mark_reset(&mut self, group: ConsumerGroupId, topic: TopicId, queue: u32) {
         let mark = self.offsets.mark_at(self.applying_index);
         let resets = self.offsets.resets.entry((group, topic)).or_default();
         resets.last.insert(queue, mark);

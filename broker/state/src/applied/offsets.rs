@@ -121,7 +121,9 @@ impl Applied {
             return Some(QueueOffset(committed));
         }
         let progress = self.subscriptions.get(&(consumer_group, topic))?.queues.get(&queue.get())?;
-        Some(QueueOffset(progress.first_open()))
+        Some(QueueOffset(
+            progress.first_open_from(self.range(topic, queue.get()).map_or(0, |range| range.min)),
+        ))
     }
 
     pub(super) fn commit_offset(&mut self, command: CommitOffset) -> Result<Answer, Refusal> {
@@ -166,6 +168,9 @@ impl Applied {
             self.offsets.committed.insert(key, offset.get());
             self.dirty.insert(RecordKey::Offset((consumer_group, topic, queue.get())));
         }
+        if at.is_some_and(|at| offset < at) {
+            self.forget_skips(key, offset.get()..u64::MAX);
+        }
         self.raise_offset_version(key, None);
         Ok(Answer::OffsetCommitted(CommitOutcome::Committed))
     }
@@ -186,7 +191,7 @@ impl Applied {
         }
     }
 
-    fn raise_offset_version(
+    pub(super) fn raise_offset_version(
         &mut self,
         key: (ConsumerGroupId, TopicId, u32),
         pending_reset: Option<QueueOffset>,
@@ -234,6 +239,8 @@ impl Applied {
         }
         for &(queue, next) in &moves {
             self.raise_offset_version((group, topic, queue), Some(QueueOffset(next)));
+            self.forget_skips((group, topic, queue), next..u64::MAX);
+            self.reopen_letters(group, topic, queue..queue + 1);
         }
         if self.by_offsets.contains_key(&group) {
             for (queue, next) in moves {

@@ -159,8 +159,13 @@ impl Progress {
 
     /// The first message that is not consumed.
     pub(crate) fn first_open(&self) -> u64 {
+        self.first_open_from(0)
+    }
+
+    /// The same among the retained messages. A redriven dead letter may have a lease below the queue's minimum.
+    pub(crate) fn first_open_from(&self, min: u64) -> u64 {
         let first_hole = self.holes.keys().next().copied().unwrap_or(self.next);
-        let first_lease = self.leases.keys().next().copied().unwrap_or(self.next);
+        let first_lease = self.leases.range(min..).next().map_or(self.next, |(offset, _)| *offset);
         self.next.min(first_hole).min(first_lease)
     }
 

@@ -301,9 +301,13 @@ impl Applied {
         let readers: BTreeSet<ConsumerGroupId> = subscribed.chain(committed).collect();
         let (mut messages, mut unread) = (0, 0);
         for &(queue, min) in &command.queues {
+            self.note_deletion(command, (queue.get(), min), &readers);
             let (gone, unread_here) = self.expire_queue(topic, queue.get(), min, &readers, effects);
             messages += gone;
             unread += unread_here;
+        }
+        if let Some(range) = self.range(topic, 0) {
+            self.end_redrives_from(topic, range.min, cause != ExpiryCause::Request);
         }
         self.keeping.progress.expired_messages += messages;
         self.dirty.insert(RecordKey::RetentionProgress(Alone));
@@ -343,8 +347,14 @@ impl Applied {
         for &group in readers {
             let Some(subscription) = self.subscriptions.get_mut(&(group, topic)) else { continue };
             let Some(progress) = subscription.queues.get(&queue) else { continue };
-            let held: Vec<(u64, Lease)> =
-                progress.leases.range(..min).map(|(&offset, &lease)| (offset, lease)).collect();
+            // Such a delivery goes on from its dead letter.
+            let is_redriven = |offset| self.redriven.contains_key(&((group, topic, queue), offset));
+            let held: Vec<(u64, Lease)> = progress
+                .leases
+                .range(..min)
+                .filter(|(offset, _)| !is_redriven(**offset))
+                .map(|(&offset, &lease)| (offset, lease))
+                .collect();
             let unseen: u64 = progress
                 .unseen(min)
                 .take_while(|(start, _)| *start < min)

@@ -18,8 +18,8 @@
 //! - One failure counts once. It is known in the message-id window by the record that the consumer had and by the
 //!   last reset of the queue it came from. The id of the message is no part of it: that is the same at each attempt.
 //! - The bytes of a message are kept while anything waits that refers to it. So the log is never released beyond
-//!   such a message, also if the leader worked out how far before the reference was made. Such a timer is never
-//!   carried either: it lies behind its message.
+//!   such a message, also if the leader worked out how far before the reference was made. Such a timer lies behind
+//!   its message, and is carried only together with a copy of it (`CarryRetry`).
 //! - A message in the retry topic of a group that has leases again becomes a delivery in its own queue, with its
 //!   attempts (`TakeRetries`).
 //!
@@ -43,7 +43,8 @@ use super::timers::TIMER_QUEUE;
 use super::window::{WindowEntry, WindowKey};
 use crate::answer::{Answer, DeliveryOutcome, Refusal, SendBackOutcome};
 use crate::command::{
-    CreateTopic, DeadLetterReason, REFERENCE_AT, SendBack, TakeRetries, TakenRetry, TopicSettings,
+    CARRIED_REFERENCE_AT, CarryRetry, CreateTopic, DeadLetterReason, REFERENCE_AT, SendBack, TakeRetries,
+    TakenRetry, TopicSettings,
 };
 use crate::consume_queue::IndexEntry;
 use crate::encoded::encoded_fields;
@@ -141,6 +142,34 @@ impl Applied {
         }
     }
 
+    /// The retry may have become due since the leader planned this.
+    pub(super) fn carry_retry(&mut self, command: &CarryRetry, payload_at: PhysicalOffset) -> Answer {
+        let CarryRetry { deliver_at, identity, ref reference } = *command;
+        let timer = self.timers.find(TimerKey { deliver_at, physical: identity });
+        let timer = timer.filter(|timer| timer.record_bytes as usize == reference.encoded_bytes());
+        let (Some(timer), Some(waiting)) = (timer, self.keeping.retries.get_mut(&identity)) else {
+            return Answer::Carried(0);
+        };
+        if !(waiting.message..payload_at).contains(&reference.physical) {
+            return Answer::Carried(0);
+        }
+        waiting.message = reference.physical;
+        let place = payload_at
+            .checked_add(CARRIED_REFERENCE_AT)
+            .expect("an entry lies inside the CommitLog's range of offsets");
+        self.keeping.carried.insert(identity, place);
+        self.keys.add_place(timer.topic, place, timer.record_bytes);
+        self.keeping.progress.carried_records += 1;
+        self.keeping.progress.carried_bytes +=
+            u64::from(timer.record_bytes) + u64::from(reference.record_bytes);
+        self.dirty.extend([
+            RecordKey::WaitingRetry(identity),
+            RecordKey::Carried(identity),
+            RecordKey::RetentionProgress(Alone),
+        ]);
+        Answer::Carried(1)
+    }
+
     /// The message that a timer refers to, if it is one of a retry; it waits no more.
     pub(super) fn take_waiting(&mut self, reference: PhysicalOffset) -> Option<PhysicalOffset> {
         let waiting = self.keeping.retries.remove(&reference)?;
@@ -195,13 +224,14 @@ impl Applied {
             return DeliveryOutcome::AlreadyConsumed;
         }
         let place = (taken.topic, taken.queue, taken.offset);
-        match self.offer_again(group, place, taken.attempts, effects) {
+        match self.offer_again(group, place, taken.attempts, None, effects) {
             Offered::Yes => DeliveryOutcome::Done,
             Offered::TopicGone => DeliveryOutcome::TopicUnknown,
             // As any message that a group had not read by then.
             Offered::Expired => {
                 *self.keeping.expired_unread.entry((group, taken.topic)).or_default() += 1;
                 self.dirty.insert(RecordKey::ExpiredUnread((group, taken.topic)));
+                self.note_unread_loss(group, taken.topic, 1);
                 DeliveryOutcome::NeverDelivered
             }
         }

@@ -124,7 +124,7 @@ pub use naming::{
     Backoff, ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, DeleteConsumerGroup, DeleteTopic,
     ExpireConsumerGroups, TopicSettings, UpdateConsumerGroup, UpdateTopic,
 };
-pub use offset::{CommitOffset, ResetProgress, SetOffset};
+pub use offset::{CommitOffset, ResetProgress, SetOffset, SkipMessages};
 pub use order::{LeaseInOrder, OrderedMessage, OrderedPart};
 pub use quota::ChangeQuota;
 pub use record_batch::{AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchSource};
@@ -137,8 +137,8 @@ pub use retention::{
 };
 pub use roster::{Roster, RosterNode};
 pub use seal::{CopyRecord, Seal, SealQueues};
-pub(crate) use send_back::REFERENCE_AT;
-pub use send_back::{SendBack, TakeRetries, TakenRetry};
+pub(crate) use send_back::{CARRIED_REFERENCE_AT, REFERENCE_AT};
+pub use send_back::{CarryRetry, SendBack, TakeRetries, TakenRetry};
 pub use timer::{AppendDelayed, FireTimers, RecallTimer, encode_delayed, encoded_delayed_bytes};
 pub use topic_config::{ConfigureTopic, SetKvConfig, SetRevokedPerm};
 pub use transaction::{
@@ -256,6 +256,7 @@ commands! {
     45 CommitOffset(CommitOffset) since BASE,
     46 ResetProgress(ResetProgress) since BASE,
     165 SetOffset(SetOffset) since OFFSET_VERSIONS,
+    250 SkipMessages(SkipMessages) since MESSAGE_ENDS,
     166 SetGroupOptions(SetGroupOptions) since GROUP_OPTIONS,
     70 ExpireMessages(ExpireMessages) since BASE,
     71 SetTopicRetention(SetTopicRetention) since BASE,
@@ -280,6 +281,7 @@ commands! {
     212 RelocateQueue(RelocateQueue) since COMPACTION,
     213 SealQueues(SealQueues) since KEPT_FILES,
     214 CopyRecord(CopyRecord) since KEPT_FILES,
+    215 CarryRetry(CarryRetry) since MOVED_PINS,
     80 SetFilters(SetFilters) since BASE,
     100 RaiseFeatureLevel(RaiseFeatureLevel) since BASE,
     110 JoinGroup(JoinGroup) since GROUP_COORDINATOR,

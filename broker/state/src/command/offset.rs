@@ -4,6 +4,7 @@
 //! it knows u8, which one u64 (0 where it does not).
 //! `SetOffset`: the fields of `CommitOffset`, version u64.
 //! `ResetProgress`: consumer group u32, topic u32, list of (queue u32, offset u64), id of the reset u64.
+//! `SkipMessages`: consumer group u32, topic u32, queue u32, first offset u64, last offset u64.
 
 use ledgermq_common::{LogIndex, QueueId, QueueOffset, ResetMark};
 
@@ -48,6 +49,18 @@ impl ResetProgress {
     pub const START: ResetId = ResetId(u64::MAX);
 }
 
+/// Ends messages of one queue for one consumer group. A repeat finds them ended, and changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkipMessages {
+    pub consumer_group: ConsumerGroupId,
+    pub topic: TopicId,
+    pub queue: QueueId,
+    /// A consumer group that commits offsets can only move past all earlier messages too.
+    pub first: QueueOffset,
+    pub through: QueueOffset,
+}
+
+encoded_fields!(SkipMessages { consumer_group, topic, queue, first, through });
 encoded_fields!(CommitOffset { consumer_group, topic, queue, offset, known });
 encoded_fields!(ResetProgress { consumer_group, topic, queues, id });
 encoded_fields!(SetOffset { commit, version });

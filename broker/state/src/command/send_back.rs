@@ -14,7 +14,11 @@
 //!
 //! `TakeRetries`: consumer group u32, list of (offset in the retry topic u64, topic u32, queue u32, offset u64,
 //! attempts u32).
+//!
+//! `CarryRetry`: delivery time u64, physical offset u64 at which the retry was first stored, and at offset 28 its new
+//! reference.
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, ResetMark};
 
 use super::dead_letter::DeadLetterRecord;
@@ -23,6 +27,7 @@ use crate::names::{ConsumerGroupId, TopicId};
 
 /// Where the reference lies in the command.
 pub(crate) const REFERENCE_AT: u64 = 49;
+pub(crate) const CARRIED_REFERENCE_AT: u64 = 28;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SendBack {
@@ -33,6 +38,14 @@ pub struct SendBack {
     pub delay_ms: u64,
     pub letter: Option<QueueOffset>,
     /// Its reason says where it goes.
+    pub reference: DeadLetterRecord,
+}
+
+/// Stores a waiting retry again, with a reference to a copy of its message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CarryRetry {
+    pub deliver_at: UnixMillis,
+    pub identity: PhysicalOffset,
     pub reference: DeadLetterRecord,
 }
 
@@ -54,5 +67,6 @@ pub struct TakenRetry {
 }
 
 encoded_fields!(SendBack { consumer_group, delivered, reset, delay_ms, letter, reference });
+encoded_fields!(CarryRetry { deliver_at, identity, reference });
 encoded_fields!(TakeRetries { consumer_group, retries });
 encoded_fields!(TakenRetry { retry, topic, queue, offset, attempts });

@@ -53,6 +53,14 @@ impl Origins {
         PhysicalOffset(origin.get().wrapping_add(u64::from(position - from)))
     }
 
+    /// Includes them all. A record has fewer messages than bytes.
+    pub(crate) fn bounds(&self, record_bytes: u32) -> Range<PhysicalOffset> {
+        let starts = self.runs.iter().map(|&(_, origin)| origin);
+        let (least, greatest) =
+            starts.fold((self.first, self.first), |(low, high), at| (low.min(at), high.max(at)));
+        least..PhysicalOffset(greatest.get() + u64::from(record_bytes))
+    }
+
     /// Those of a copy of one message.
     pub(crate) fn only(&self, position: u32) -> Self {
         Self { committing_check: self.committing_check, ..Self::at(self.of(position)) }

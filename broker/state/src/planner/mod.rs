@@ -370,7 +370,9 @@ impl BrokerState {
                             break;
                         }
                         let (queue_id, at) = (QueueId(queue), QueueOffset(offset));
-                        let Some(entry) = self.locate(request.topic, queue_id, at) else {
+                        let Some(entry) =
+                            self.locate_delivery(request.consumer_group, request.topic, queue_id, at)
+                        else {
                             plan.removed.extend(
                                 self.is_removed(request.topic, queue_id, at).then_some((queue_id, at)),
                             );

@@ -303,7 +303,7 @@ impl BrokerState {
             let (offset, entry, known) = if again {
                 let Some((offset, order)) = ended.next() else { return is_left };
                 let offset = QueueOffset(offset);
-                match self.locate(request.topic, queue, offset) {
+                match self.locate_delivery(request.consumer_group, request.topic, queue, offset) {
                     Some(entry) => (offset, entry, (order != OrderKey(0)).then_some(order)),
                     None if self.is_removed(request.topic, queue, offset) => {
                         plan.gaps.push(LeasePart { finish: vec![offset], ..empty_part(queue, 0, 0) });

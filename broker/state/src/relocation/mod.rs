@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`plan`] | on the leader: which queues, and up to which offsets |
 //! | [`pins`] | on the leader, from feature level 5 on: what leaves the oldest segments |
+//! | [`waiting_retries`] | on the leader, from feature level 5 on: which retries are stored again |
 //! | [`evacuation`] | on the leader, at the size limit: what the oldest segments hold, and what of it can move |
 //! | this one, [`filter`] | reading a queue in chunks, whole or compacted |
 //! | [`jobs`], [`sealer`] | on every replica: the chunks become kept files |
@@ -16,6 +17,7 @@ mod pins;
 mod plan;
 mod relocator;
 mod sealer;
+mod waiting_retries;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -19,9 +19,9 @@ use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::retention::CARRIED_PER_RELEASED_MAX;
 
-const NEARLY_DEAD_WEIGHT: u64 = 16;
+pub(super) const NEARLY_DEAD_WEIGHT: u64 = 16;
 /// A message expires soon within this time or, while there is enough space, within an eighth of its retention.
-const SOON_MS: u64 = 60_000;
+pub(super) const SOON_MS: u64 = 60_000;
 const SOON_PART: u64 = 8;
 /// While there is enough space, a group with more queues looks for a cut only in some rounds.
 const QUEUES_PER_ROUND: usize = 1_024;

@@ -106,6 +106,10 @@ impl Replica {
         usize::from(self.propose_seals()) + self.carry_out(SEAL_LIMITS, commits_max).expect("a sound disk")
     }
 
+    pub(super) fn carry_out_all(&self) {
+        self.carry_out(LARGE, usize::MAX).expect("a sound disk");
+    }
+
     /// Returns the bytes that were written.
     fn seal_large(&mut self) -> u64 {
         let before = self.kept().written_bytes();

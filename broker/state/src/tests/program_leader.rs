@@ -229,6 +229,15 @@ impl Leader {
                     }));
                 }
             }
+            Step::SkipMessages(group, topic, queue, first, through) => {
+                self.propose_command(&Command::SkipMessages(crate::SkipMessages {
+                    consumer_group: ConsumerGroupId(*group),
+                    topic: TopicId(*topic),
+                    queue: QueueId(*queue),
+                    first: QueueOffset(*first),
+                    through: QueueOffset(*through),
+                }));
+            }
             Step::Reset(group, topic, queues) => {
                 self.propose_command(&Command::ResetProgress(ResetProgress {
                     consumer_group: ConsumerGroupId(*group),

@@ -44,6 +44,8 @@ pub(super) enum Step {
     GiveUp(Vec<usize>, bool),
     CommitOffset(u32, u32, u32, u64),
     Reset(u32, u32, Vec<(u32, u64)>),
+    /// A group, a topic, a queue, and the first and last offset.
+    SkipMessages(u32, u32, u32, u64, u64),
     Delay {
         topic: u32,
         messages: Vec<(u32, u16, u64)>,
@@ -176,6 +178,8 @@ pub(super) fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
             .prop_map(|(group, topic, queue, offset)| Step::CommitOffset(group, topic, queue, offset)),
         1 => (1u32..4, 1u32..5, proptest::collection::vec((0u32..4, 0u64..20), 1..4))
             .prop_map(|(group, topic, queues)| Step::Reset(group, topic, queues)),
+        2 => (1u32..4, 1u32..5, 0u32..4, 0u64..4, 0u64..8)
+            .prop_map(|(group, topic, queue, first, through)| Step::SkipMessages(group, topic, queue, first, through)),
         2 => (proptest::collection::vec(any::<usize>(), 1..3), any::<bool>())
             .prop_map(|(which, forwarded)| Step::GiveUp(which, forwarded)),
         1 => (0u64..4, any::<usize>()).prop_map(|(letter, which)| Step::Redrive(letter, which)),

@@ -269,6 +269,62 @@ fn the_log_keeps_a_message_while_it_waits_whatever_the_leader_thinks() {
 }
 
 #[test]
+fn a_waiting_retry_leaves_its_segment_and_comes_once_at_its_time() {
+    const SEGMENT: u64 = 4 << 20;
+    const LEVEL_18_MS: u64 = 2 * 60 * 60 * 1_000;
+    let mut bed = Bed::new();
+    let entry = bed.send("a");
+    assert_eq!(bed.fail(entry, 18, None), SendBackOutcome::Waits);
+    let plan = |bed: &Bed| {
+        let Replica { state, log, .. } = &bed.replica;
+        let read = |at, bytes| Ok(log.record(IndexEntry::single(at, bytes, 0, UnixMillis(0))));
+        state.retry_carry_plan(&state.log_pins(), SEGMENT, SEGMENT, &read)
+    };
+    let expire_next_segment = |bed: &mut Bed, id| {
+        bed.replica.log.skip(SEGMENT);
+        bed.replica.pass_ms(5_000);
+        bed.send(id);
+        for plan in bed.replica.state.expiry_plan(bed.replica.now, 1_000, None) {
+            bed.replica.propose(&Command::ExpireMessages(plan));
+        }
+    };
+    assert_eq!(plan(&bed), []);
+    let mut carried = Vec::new();
+    for (id, segment) in [("b", 1), ("c", 2)] {
+        expire_next_segment(&mut bed, id);
+        let [retry] = plan(&bed).try_into().expect("one retry");
+        let copy = CopyRecord { record: bed.replica.log.record(retry.reference.message()) };
+        let Answer::Copied(physical) = bed.replica.propose(&Command::CopyRecord(copy)) else {
+            panic!("no copy")
+        };
+        let reference = DeadLetterRecord { physical, ..retry.reference };
+        carried.push(Command::CarryRetry(CarryRetry { reference, ..retry }));
+        assert_eq!(bed.replica.propose(&carried[segment - 1]), Answer::Carried(1));
+        let below = bed.replica.state.log_pins().edge();
+        assert_eq!(below.get() / SEGMENT, segment as u64);
+        assert_eq!(
+            bed.replica.propose(&Command::ReleaseLog(ReleaseLog { below })),
+            Answer::LogReleased { below }
+        );
+    }
+    assert_eq!(bed.replica.propose(&carried[0]), Answer::Carried(0), "its copy is released");
+
+    bed.replica.pass_ms(LEVEL_18_MS - 20_000);
+    expire_next_segment(&mut bed, "d");
+    assert_eq!(plan(&bed), [], "it is due soon");
+    bed.fire();
+    assert_eq!(bed.retries(), []);
+    bed.replica.pass_ms(5_000);
+    bed.fire();
+    assert_eq!(bed.replica.propose(&carried[1]), Answer::Carried(0));
+    let [(at, id, attempts)] = bed.retries().try_into().expect("one retry");
+    assert_eq!((at.physical.get() / SEGMENT, id.as_str(), attempts), (2, "a", 1));
+    assert_eq!(bed.replica.state.log_pins().edge().get() / SEGMENT, 2);
+    assert_eq!(bed.fail(at, -1, None), SendBackOutcome::DeadLetter);
+    assert_eq!(bed.letters()[0].1, "a");
+}
+
+#[test]
 fn a_group_that_has_leases_again_gets_what_waits_with_its_attempts() {
     let mut bed = Bed::new();
     let (first, second) = (bed.send("a"), bed.send("b"));

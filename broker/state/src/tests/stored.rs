@@ -11,8 +11,11 @@ const LOG: &str = include_str!("stored/log.txt");
 const RECORDS: &str = include_str!("stored/records.txt");
 
 /// The records that feature levels 2 and above introduced.
-const LATER_RECORDS: &str =
-    concat!(include_str!("stored/records-levels-2-3.txt"), include_str!("stored/records-level-4.txt"));
+const LATER_RECORDS: &str = concat!(
+    include_str!("stored/records-levels-2-3.txt"),
+    include_str!("stored/records-level-4.txt"),
+    include_str!("stored/records-message-ends.txt")
+);
 
 /// Commands of every kind, one a line: the bytes, and the decoded command. The bytes of a released line never change.
 pub(super) const COMMANDS: &str = include_str!("stored/commands.txt");

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | S4 a batch is stored whole or not at all | its ids are all new and get the next offsets of their queues, or are all known; one of which some are known is refused, with how many and the first, and stores nothing |
 //! | it is stored once | the answer to a repeat has the first places, whichever entries stored them |
-//! | only what has expired is stored again | a new copy has the next number, and the copy before it is below its queue's minimum |
+//! | only what has expired unconsumed is stored again | a new copy has the next number, and the copy before it is below its queue's minimum; from feature level 5 on, some reader had not consumed it, or it was delayed |
 //! | queue offsets have no gap | a new place is the next offset of its queue, also within a batch |
 //! | each consumer group gets everything | [`Deliveries`] of its own for each; in the end none was never given a message |
 //! | P4 a message that is not acknowledged goes to the dead letters | [`Deliveries`]: when its attempts are used up, by the entry that ends its delivery, once |
@@ -35,6 +35,12 @@ pub struct Accounts {
     stored: BTreeMap<MessageOf, Vec<Stored>>,
     queues: BTreeMap<(Book, QueueId), Vec<Kept>>,
     mins: BTreeMap<(Book, QueueId), QueueOffset>,
+    /// From feature level 5 on.
+    pub(super) records_ends: bool,
+    /// Who has received from a book or was reset in it.
+    subscribed: BTreeSet<(ConsumerGroupId, Book)>,
+    /// Expired places for which the state has recorded that every reader had consumed them.
+    consumed: BTreeSet<(Book, Place)>,
     deliveries: BTreeMap<(Reader, Book), Deliveries>,
     /// In the order of the dead-letter queue of each group.
     letters: BTreeMap<Reader, Vec<(Place, DeadLetterReason)>>,
@@ -85,9 +91,26 @@ impl Accounts {
         self.copies(of).iter().find(|copy| copy.place == place).copied()
     }
 
-    /// Whether the original has expired.
+    /// Whether the original has expired, so that it may be stored again.
     pub fn has_expired(&self, of: &MessageOf) -> bool {
-        self.copies(of).first().is_some_and(|first| first.place.1 < self.min(of.0, first.place.0))
+        self.copies(of).first().is_some_and(|first| self.is_lost(of.0, first.place))
+    }
+
+    /// The window does not have the place of a delayed message, so the leader may not know that it was consumed.
+    fn is_lost(&self, book: Book, place: Place) -> bool {
+        place.1 < self.min(book, place.0)
+            && (book == Book::Reminders || !self.consumed.contains(&(book, place)))
+    }
+
+    /// Whether the book has a reader, and each one has consumed the message.
+    fn is_consumed_by_all(&self, book: Book, place: Place) -> bool {
+        let readers = self.subscribed.iter().filter(|(_, of)| *of == book);
+        let readers = readers.filter_map(|(group, _)| self.readers.get(group));
+        let mut verdicts = Vec::from_iter(readers.map(|reader| self.is_consumed(*reader, book, place)));
+        if book == Reader::OFFSETS_IN {
+            verdicts.push(self.offsets.now(place.0).is_some_and(|at| at > place.1));
+        }
+        !verdicts.is_empty() && verdicts.into_iter().all(|is_consumed| is_consumed)
     }
 
     fn copies(&self, of: &MessageOf) -> &[Stored] {
@@ -96,7 +119,7 @@ impl Accounts {
 
     /// Whether the message is new, or its latest copy has expired.
     fn may_be_stored(&self, of: &MessageOf) -> bool {
-        self.place(of).is_none_or(|last| last.place.1 < self.min(of.0, last.place.0))
+        self.place(of).is_none_or(|last| self.is_lost(of.0, last.place))
     }
 
     pub fn queue(&self, book: Book, queue: QueueId) -> &[Kept] {
@@ -204,6 +227,7 @@ impl Accounts {
             }
             (Command::LeaseMessages(lease), Answer::Leased(granted)) => {
                 let book = *self.books.get(&lease.topic)?;
+                self.subscribed.insert((lease.consumer_group, book));
                 Some(self.with(lease.consumer_group, book, |of, queues| {
                     for grant in granted {
                         of.grant(at, end_of(queues, book, grant.queue), grant, lease.invisible_ms)?;
@@ -257,10 +281,10 @@ impl Accounts {
                 Some(named(index, result))
             }
             (Command::RedriveDeadLetters(redrive), Answer::Redriven(outcomes)) => {
-                let mut redriven = 0;
+                let (mut redriven, needs_original) = (0, !self.records_ends);
                 self.readers.get(&redrive.consumer_group)?;
                 let result = self.with(redrive.consumer_group, Reader::LETTERS_OF, |of, _| {
-                    redriven = of.redrive(index, &redrive.letters, outcomes)?;
+                    redriven = of.redrive(index, &redrive.letters, outcomes, needs_original)?;
                     Ok(())
                 });
                 self.counts.redriven += redriven;
@@ -279,6 +303,7 @@ impl Accounts {
             }
             (Command::ResetProgress(reset), Answer::OffsetsSet(queues)) => {
                 let book = *self.books.get(&reset.topic)?;
+                self.subscribed.insert((reset.consumer_group, book));
                 Some(named(index, self.reset(index, book, reset, *queues)))
             }
             (Command::ExpireMessages(expire), Answer::Expired { .. }) => {
@@ -290,8 +315,8 @@ impl Accounts {
     }
 
     /// A dead-letter queue lost its oldest letters.
-    pub(super) fn letters_expire(&mut self) {
-        self.deliveries.values_mut().for_each(Deliveries::letters_expire);
+    pub(super) fn letters_expire(&mut self, min: u64) {
+        self.deliveries.values_mut().for_each(|of| of.letters_expire(min));
     }
 
     fn expire(&mut self, index: u64, book: Book, expire: &ExpireMessages) -> Result<(), String> {
@@ -302,6 +327,11 @@ impl Accounts {
             let gone = kept.get(before.get() as usize..min.get() as usize).unwrap_or_default();
             if let Some(young) = gone.iter().find(|kept| kept.stored_at >= expire.stored_before) {
                 return Err(format!("{} expires, and is not that old: {expire:?}", young.id));
+            }
+            for place in (before.get()..min.get()).map(|offset| (*queue, QueueOffset(offset))) {
+                if self.records_ends && self.is_consumed_by_all(book, place) {
+                    self.consumed.insert((book, place));
+                }
             }
             self.mins.insert((book, *queue), min);
             for ((_, of), deliveries) in &mut self.deliveries {

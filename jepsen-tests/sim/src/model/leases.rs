@@ -12,7 +12,7 @@
 //! | the dead-letter queue or the group, never both | a letter ends its delivery: nothing is granted after it |
 //! | given up when it is time | a letter for want of attempts ends the last one allowed, after its lease |
 //! | a letter is given back once | it is consumed until then, and begins again with the first attempt |
-//! | what expired is done with | below the minimum of its queue nothing is granted |
+//! | what expired is done with | below the minimum of its queue nothing is granted, except a redriven letter from feature level 5 on |
 //! | a reset is the only way back | behind its offset all is new, before it all is done |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,8 @@ pub struct Deliveries {
     mins: BTreeMap<QueueId, QueueOffset>,
     /// Letters expired too; which ones is not known here.
     letters_expire: bool,
+    /// Open deliveries that outlast their message: the letter of each, and whether that may have expired.
+    redriven: BTreeMap<Place, (usize, bool)>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -80,6 +82,7 @@ impl Deliveries {
             letters: Vec::new(),
             mins: BTreeMap::new(),
             letters_expire: false,
+            redriven: BTreeMap::new(),
         }
     }
 
@@ -88,18 +91,34 @@ impl Deliveries {
     }
 
     fn has_expired(&self, place: Place) -> bool {
+        self.is_below_min(place)
+            && self.redriven.get(&place).is_none_or(|(_, may_have_expired)| *may_have_expired)
+    }
+
+    /// Follows an answer which says that a delivery has ended with its letter, if that letter may have expired.
+    fn follow(&mut self, place: Place, outcome: DeliveryOutcome) {
+        if outcome == DeliveryOutcome::AlreadyConsumed && self.has_expired(place) {
+            self.redriven.remove(&place);
+            self.by_place.entry(place).or_default().is_consumed = true;
+        }
+    }
+
+    fn is_below_min(&self, place: Place) -> bool {
         self.mins.get(&place.0).is_some_and(|min| place.1 < *min)
     }
 
     /// The queue begins at `min` now.
     pub(super) fn expire(&mut self, queue: QueueId, min: QueueOffset) {
         let before = self.mins.insert(queue, min).unwrap_or_default();
-        for offset in before.get()..min.get() {
-            self.by_place.entry((queue, QueueOffset(offset))).or_default().is_consumed = true;
+        for place in (before.get()..min.get()).map(|offset| (queue, QueueOffset(offset))) {
+            self.by_place.entry(place).or_default().is_consumed |= !self.redriven.contains_key(&place);
         }
     }
 
-    pub(super) fn letters_expire(&mut self) {
+    pub(super) fn letters_expire(&mut self, min: u64) {
+        self.redriven
+            .values_mut()
+            .for_each(|(letter, may_have_expired)| *may_have_expired |= (*letter as u64) < min);
         self.letters_expire = true;
     }
 
@@ -224,6 +243,7 @@ impl Deliveries {
         outcome: DeliveryOutcome,
     ) -> Result<(), String> {
         let (place, reason) = ((letter.queue, letter.offset), letter.record.reason);
+        self.follow(place, outcome);
         let delivery = self.by_place.entry(place).or_default();
         let is_over = delivery.until <= now && delivery.next_attempt() > self.attempts_max;
         let is_last = !delivery.is_consumed && delivery.attempt > 0 && delivery.epoch == letter.epoch;
@@ -259,6 +279,7 @@ impl Deliveries {
         index: u64,
         letters: &[RedrivenLetter],
         outcomes: &[DeliveryOutcome],
+        needs_original: bool,
     ) -> Result<u64, String> {
         if letters.len() != outcomes.len() {
             return Err(format!("entry {index}: {} letters, {} answers", letters.len(), outcomes.len()));
@@ -266,7 +287,7 @@ impl Deliveries {
         let mut redriven = 0;
         for (letter, outcome) in letters.iter().zip(outcomes) {
             let place = (letter.queue, letter.offset);
-            let has_expired = self.has_expired(place);
+            let has_expired = needs_original && self.has_expired(place);
             let of = usize::try_from(letter.letter.get()).ok().and_then(|at| self.letters.get_mut(at));
             let expected = match &of {
                 None => DeliveryOutcome::NeverDelivered,
@@ -282,6 +303,8 @@ impl Deliveries {
             if let Some(of) = of.filter(|_| expected == DeliveryOutcome::Done) {
                 of.is_redriven = true;
                 redriven += 1;
+                self.redriven
+                    .extend((!needs_original).then_some((place, (letter.letter.get() as usize, false))));
                 let delivery = self.by_place.entry(place).or_default();
                 *delivery = Delivery { epoch: delivery.epoch, ..Delivery::default() };
             }
@@ -297,6 +320,9 @@ impl Deliveries {
         outcome: ChangeOutcome,
     ) -> Result<(), String> {
         let place = (change.queue, change.offset);
+        if let ChangeOutcome::Not(outcome) = outcome {
+            self.follow(place, outcome);
+        }
         let delivery = self.by_place.entry(place).or_default();
         let is_last = !delivery.is_consumed && delivery.attempt > 0 && delivery.epoch == change.epoch;
         match outcome {
@@ -317,6 +343,10 @@ impl Deliveries {
     /// The group goes on at `next`, wherever it was.
     pub(super) fn reset(&mut self, queue: QueueId, next: QueueOffset, end: QueueOffset) {
         for offset in 0..end.get() {
+            let place = (queue, QueueOffset(offset));
+            if let Some((letter, _)) = self.redriven.remove(&place).filter(|_| self.is_below_min(place)) {
+                self.letters[letter].is_redriven = false;
+            }
             let delivery = self.by_place.entry((queue, QueueOffset(offset))).or_default();
             // Handles of before stay old.
             let epoch = delivery.epoch;
@@ -331,6 +361,10 @@ impl Deliveries {
         epoch: DeliveryEpoch,
         outcome: DeliveryOutcome,
     ) -> Result<(), String> {
+        self.follow(place, outcome);
+        if outcome == DeliveryOutcome::Done {
+            self.redriven.remove(&place);
+        }
         let delivery = self.by_place.entry(place).or_default();
         let is_last = delivery.attempt > 0 && delivery.epoch == epoch;
         let is_right = match outcome {

@@ -62,6 +62,8 @@ pub struct Order {
     /// Of steps that were sent again after they had expired, by number.
     copies: BTreeMap<(Step, usize), Place>,
     expired: BTreeSet<Place>,
+    /// From feature level 5 on, a consumed step does not count as expired.
+    pub(super) records_ends: bool,
     steps: BTreeMap<Place, Step>,
     deliveries: BTreeMap<Place, Delivery>,
     /// Per message group: the numbers below this one are consumed.
@@ -113,6 +115,7 @@ impl Default for Order {
             stored: BTreeMap::new(),
             copies: BTreeMap::new(),
             expired: BTreeSet::new(),
+            records_ends: false,
             steps: BTreeMap::new(),
             deliveries: BTreeMap::new(),
             consumed_below: BTreeMap::new(),
@@ -236,8 +239,11 @@ impl Order {
                 for (queue, min) in &expire.queues {
                     let end = self.next_offset.get(queue).copied().unwrap_or(0);
                     for place in (0..(*min).min(end)).map(|offset| (*queue, QueueOffset(offset))) {
+                        if !self.records_ends || self.deliveries.get(&place).is_none_or(|of| !of.is_consumed)
+                        {
+                            self.expired.insert(place);
+                        }
                         self.consume(place);
-                        self.expired.insert(place);
                     }
                 }
                 Ok(())

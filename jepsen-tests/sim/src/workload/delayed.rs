@@ -15,13 +15,13 @@ const DELAY_MS_MAX: u64 = 2_000;
 const AGAIN_SHARE: f64 = 0.15;
 
 impl Client {
-    /// Repeats until the send is answered, and recalls some.
-    pub(super) async fn send_delayed(&mut self, id: &str, body: &Bytes) {
+    /// Repeats until the send is answered, and recalls some. Returns the recall.
+    pub(super) async fn send_delayed(&mut self, id: &str, body: &Bytes) -> Option<GroupRequest> {
         let delay_ms = self.random.random_range(0..DELAY_MS_MAX);
         let deliver_at_ms = Some(EPOCH.get() + self.oracle.now_ms() + delay_ms);
         let properties = MessageProperties { deliver_at_ms, ..MessageProperties::default() };
         let message = Message { properties, ..message_to(Book::Reminders, id, body) };
-        let Some(at) = self.schedule(&message).await else { return };
+        let at = self.schedule(&message).await?;
         let place = match at.place {
             StoredAs::Queue { queue, offset } => queue.map(|queue| (queue, offset)),
             _ => None,
@@ -30,16 +30,16 @@ impl Client {
         if self.random.random_bool(AGAIN_SHARE) {
             // By now it may have fired, and another may lead.
             self.pause(delay_ms).await;
-            let Some(again) = self.schedule(&message).await else { return };
+            let again = self.schedule(&message).await?;
             if (again.place != at.place || !again.is_repeat) && !self.oracle.has_expired(Book::Reminders, id)
             {
                 self.oracle
                     .violate(format_args!("{}: {id} was answered {at:?} and then {again:?}", self.who));
             }
         }
-        let StoredAs::Delayed(handle) = at.place else { return };
+        let StoredAs::Delayed(handle) = at.place else { return None };
         if !self.random.random_bool(RECALL_SHARE) {
-            return;
+            return None;
         }
         self.pause(delay_ms).await;
         let recall = GroupRequest::Recall(Recall { topic: topic_named(Book::Reminders.topic()), handle });
@@ -49,6 +49,7 @@ impl Client {
             self.pause(delay_ms).await;
             self.recall(id, &recall).await;
         }
+        Some(recall)
     }
 
     async fn schedule(&mut self, message: &Message) -> Option<Stored> {
@@ -70,7 +71,7 @@ impl Client {
         }
     }
 
-    async fn recall(&mut self, id: &str, request: &GroupRequest) {
+    pub(super) async fn recall(&mut self, id: &str, request: &GroupRequest) {
         match self.insist(request).await {
             // Its text may be purged with the log.
             GroupResponse::Recalled(message) if message.is_empty() || message == id => {

@@ -326,6 +326,12 @@ impl Client {
     async fn operate(&mut self, wanted: Operation) -> Option<Answered> {
         match self.ask_leader(&operation(wanted)).await.ok()? {
             GroupResponse::Operation(wire::GroupOperationResult { result: Some(result) }) => Some(result),
+            // Below feature level 5, a redrive needs the original.
+            GroupResponse::Refused(refused)
+                if refused.message.contains("below feature level 5 a redrive") =>
+            {
+                None
+            }
             answer => {
                 self.is_surprised("an operation", &answer);
                 None

@@ -38,6 +38,7 @@ pub(crate) fn check_request(
         Operation::ResetOffsets(of) | Operation::PreviewReset(of) if !of.topic.is_empty() => {
             check(Intent::UpdateTopic(&of.topic))
         }
+        Operation::SkipInQueue(of) => check(Intent::UpdateTopic(&of.topic)),
         Operation::Why(of) | Operation::ExplainMessage(of) if !of.consumer_group.is_empty() => {
             check(Intent::BrowseGroup(&of.consumer_group))
         }
@@ -146,6 +147,7 @@ fn filter_result(
         | Answered::Redriven(_)
         | Answered::OffsetsReset(_)
         | Answered::ResetPreview(_)
+        | Answered::Skipped(_)
         | Answered::Why(_)
         | Answered::Explanation(_)
         | Answered::TransactionResolved(_)

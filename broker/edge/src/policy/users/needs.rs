@@ -120,6 +120,7 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::ForbidTopic(of) => Intent::UpdateGroup(&of.consumer_group),
         Operation::AutoCreateConsumerGroup(name) => Intent::InspectGroup(name),
         Operation::ResetOffsets(of) => Intent::UpdateGroup(&of.consumer_group),
+        Operation::SkipInQueue(of) => Intent::UpdateGroup(&of.consumer_group),
         Operation::ForgetDrained(of) => Intent::UpdateGroup(&of.consumer_group),
         Operation::RedriveDeadLetters(of) => Intent::UpdateGroup(&of.consumer_group),
         Operation::ListDeadLetters(of) => Intent::BrowseGroup(&of.consumer_group),

@@ -92,6 +92,17 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
         let finding = expiry::finding(hosted, topic, &state.queue_lags(Some(group), topic, now))?;
         Some(Finding { consumer_group: state.consumer_group_by_id(group)?.name, ..finding })
     })));
+    findings.extend(greatest(hosted.unread_losses().into_iter().map(|lost| Finding {
+        consumer_group: lost.consumer_group,
+        topic: lost.topic,
+        count: lost.messages,
+        ..Problem::MessagesExpired.finding()
+    })));
+    findings.extend(greatest(hosted.size_losses().into_iter().map(|(topic, count)| Finding {
+        topic,
+        count,
+        ..Problem::MessagesDeletedBySize.finding()
+    })));
     let partition_subscriptions = stats::all_partition_subscriptions(hosted, SUBSCRIPTIONS_MAX);
     Inspected { findings, partition_subscriptions, ..Inspected::default() }
 }

@@ -12,6 +12,7 @@ use super::history::rates_in;
 use crate::execution::HostedGroup;
 use crate::execution::coordinator::members;
 use crate::execution::kafka::partition_groups::lag as partition_lag;
+use crate::execution::kafka::partition_groups::losses as partition_losses;
 
 /// Of one response. Beyond it the response is marked as truncated.
 const SUBSCRIPTIONS_MAX: usize = 50_000;
@@ -53,6 +54,9 @@ pub fn read(hosted: &HostedGroup, request: &ReadStats) -> wire::Inspected {
         let committed = committed.get(&(consumer_group.clone(), topic.name.clone()));
         let group =
             state.consumer_group(&consumer_group).filter(|_| committed.is_none()).map(|group| group.id);
+        if let Some(committed) = committed {
+            read.findings.extend(partition_losses::overtaken(hosted, &consumer_group, &topic, committed));
+        }
         let queues = match committed {
             Some(committed) => partition_lag::queue_lags(hosted, topic.id, committed),
             None => state.queue_lags(group, topic.id, hosted.now()),

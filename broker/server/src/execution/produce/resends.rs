@@ -6,14 +6,15 @@
 //!
 //! | The window has | The send is |
 //! |---|---|
-//! | a copy that is retained, pending, recalled or rolled back | a duplicate of that copy |
+//! | a copy that is retained, pending, recalled or rolled back, or was consumed or skipped before its deletion | a duplicate of that copy |
 //! | only deleted copies | stored with the lowest number that the window does not have |
 //! | [`COPIES_MAX`] deleted copies | rejected |
 //! | the deleted batch record of the send | stored as single records, which the window does not have |
 //!
-//! A message that has outlived its retention counts as retained, unless a consumer group has missed a message of its
-//! topic. The state does not record whether any other deleted message had been consumed, so that makes no difference. A
-//! message that is deleted after this check was retained while its send was in flight, and the send is a duplicate.
+//! The recorded [`Deletion`] says whether every consumer group had consumed a message. There is none below feature level
+//! 5, and it does not cover partition groups. A deleted message then counts as consumed only if it has outlived its
+//! retention and no consumer group has missed a message of its topic. A message that is deleted after this check was
+//! retained while its send was in flight, and the send is a duplicate.
 
 use std::sync::Arc;
 
@@ -25,9 +26,10 @@ use ledgermq_common::remoting_fields::{NONCE, set_system_property, system_proper
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::request::records::{NewBatch, RecordResponse};
 use ledgermq_edge::request::{Code, GroupResponse, Refused, Stored, StoredAs};
-use ledgermq_state::{StoredMessage, TimerState, TopicId};
+use ledgermq_state::{Deletion, FormerPlace, StoredMessage, TimerState, TopicId};
 
 use super::{Ended, HostedGroup, packing, record_of};
+use crate::execution::ends::has_outlived_retention;
 use crate::execution::offsets::barrier;
 use crate::execution::records::record_at;
 
@@ -49,6 +51,32 @@ pub(super) fn as_copies(
         }
     }
     Ok(copies.map(Arc::new))
+}
+
+/// The same for an atomic batch. If a part of it is stored again, so is the part that was consumed and then deleted.
+pub(super) fn as_copy_of_batch(
+    hosted: &HostedGroup,
+    messages: &[Message],
+    id_of: impl Fn(&TopicName) -> Option<TopicId>,
+) -> Result<Option<Vec<Message>>, Refused> {
+    let number_of = |message: &Message| {
+        id_of(&message.topic).map_or(Ok(0), |topic| number_of_copy(hosted, topic, message))
+    };
+    let numbers = messages.iter().map(number_of).collect::<Result<Vec<_>, _>>()?;
+    let Some(&newest) = numbers.iter().max().filter(|newest| **newest > 0) else { return Ok(None) };
+    let copies = messages.iter().zip(numbers).map(|(message, number)| {
+        let own = copy(message, number);
+        let has_left = id_of(&own.topic).is_some_and(|topic| has_left_queue(hosted, topic, &own));
+        if has_left { copy(message, newest) } else { own }
+    });
+    Ok(Some(copies.collect()))
+}
+
+fn has_left_queue(hosted: &HostedGroup, topic: TopicId, message: &Message) -> bool {
+    let record = record_of(message, QueueId(0), UnixMillis(0));
+    let mut first =
+        hosted.state.stored_before(topic, [(record.id, record.fingerprint())]).into_iter().flatten();
+    first.any(|first| hosted.state.is_deleted(topic, first.queue, first.offset))
 }
 
 fn number_of_copy(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result<usize, Refused> {
@@ -101,33 +129,48 @@ fn is_deleted(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result
     if message.message_type == MessageType::Transaction {
         let commit = state.commit_of_half(topic, record.id, fingerprint);
         return Ok(commit.map(|commit| {
-            commit.is_some_and(|at| is_gone(hosted, topic, (at.queue, at.offset), at.stored_at))
+            commit.is_some_and(|at| is_gone(hosted, topic, (at.queue, at.offset), 1, at.stored_at))
         }));
     }
     let first = state.stored_before(topic, [(record.id, fingerprint)]).and_then(|mut first| first.pop());
     let Some(first) = first else { return Ok(None) };
     Ok(Some(match state.scheduled_before(topic, &record) {
         Some(timer) => is_timer_deleted(hosted, topic, timer, first.stored_at)?,
-        None => is_gone(hosted, topic, (first.queue, first.offset), first.stored_at),
+        None => is_gone(hosted, topic, (first.queue, first.offset), 1, first.stored_at),
     }))
 }
 
+/// Whether one of `count` messages from this place on was deleted before it was consumed.
 fn is_gone(
     hosted: &HostedGroup,
     topic: TopicId,
     (queue, offset): (QueueId, QueueOffset),
+    count: u64,
     visible_at: UnixMillis,
 ) -> bool {
-    hosted.state.is_deleted(topic, queue, offset) && !has_run_out(hosted, topic, visible_at)
+    if !hosted.state.is_deleted(topic, queue, offset) {
+        return false;
+    }
+    let mut deletions = hosted.state.deletions(topic, queue, offset.get()..offset.get() + count);
+    if deletions.first().is_some_and(|first| first.from > offset.get()) {
+        deletions.clear();
+    }
+    !was_consumed(hosted, topic, &deletions, visible_at)
 }
 
-/// Whether the retention of a message has passed, and no consumer group has missed a message of its topic.
-fn has_run_out(hosted: &HostedGroup, topic: TopicId, visible_at: UnixMillis) -> bool {
-    let retention_ms =
-        hosted.state.topic_retention(topic, hosted.settings.retention.retention_ms).retention_ms;
-    retention_ms > 0
-        && visible_at.saturating_add_ms(retention_ms) <= hosted.now()
-        && !hosted.state.has_expired_unread(topic)
+/// `deletions` are those that may include the message.
+fn was_consumed(
+    hosted: &HostedGroup,
+    topic: TopicId,
+    deletions: &[Deletion],
+    visible_at: UnixMillis,
+) -> bool {
+    let has_run_out = || has_outlived_retention(hosted, topic, visible_at);
+    if deletions.is_empty() {
+        return has_run_out() && !hosted.state.has_expired_unread(topic);
+    }
+    deletions.iter().all(|deletion| deletion.is_consumed)
+        && (has_run_out() || !hosted.has_partition_group(topic))
 }
 
 /// Whether a delayed message has fired and was then deleted. The window does not have its queue offset. If it cannot
@@ -141,7 +184,15 @@ fn is_timer_deleted(
     let state = &hosted.state;
     let may_have_deleted = |queue: QueueId, since: UnixMillis| {
         let start = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.start);
-        start > 0 && state.offset_at(topic, queue, since).is_none_or(|first| first.get() <= start)
+        let offset = state.place_of_expired(topic, queue, timer).map(|(offset, _)| offset);
+        start > 0
+            && state.offset_at(topic, queue, since).is_none_or(|first| first.get() <= start)
+            && !was_consumed(
+                hosted,
+                topic,
+                &state.deletions_of(topic, queue, FormerPlace { offset, since }),
+                since,
+            )
     };
     // The record of a pending timer is never released.
     let record = record_at(hosted, state.timer_place(timer))?;
@@ -150,17 +201,15 @@ fn is_timer_deleted(
     else {
         let queues = state.topic_by_id(topic).map_or(0, |topic| topic.settings.queues);
         return Ok(!state.is_recalled(None, timer)
-            && !has_run_out(hosted, topic, stored_at)
             && (0..queues).any(|queue| may_have_deleted(QueueId(queue), stored_at)));
     };
     let due = UnixMillis(due);
     Ok(state.timer(due, timer) == TimerState::Over
         && may_have_deleted(queue, due)
-        && !has_run_out(hosted, topic, due)
         && state.place_of_record(topic, queue, timer, Some(due)).is_none())
 }
 
-/// Whether the response to a packed send names a batch record whose first message is deleted.
+/// Whether the response to a packed send names a batch record of which a message was deleted unconsumed.
 pub(super) async fn repeats_deleted_batch(
     hosted: &HostedGroup,
     topic: TopicId,
@@ -176,7 +225,13 @@ pub(super) async fn repeats_deleted_batch(
     // The response needed no entry, and a deposed leader has not heard of a later purge.
     Box::pin(barrier(hosted)).await?;
     let first = hosted.state.batch_stored_before(topic, packing::identity(messages));
-    Ok(is_gone(hosted, topic, (queue, offset), first.map_or(hosted.now(), |first| first.stored_at)))
+    Ok(is_gone(
+        hosted,
+        topic,
+        (queue, offset),
+        messages.len() as u64,
+        first.map_or(hosted.now(), |first| first.stored_at),
+    ))
 }
 
 /// Rejects the batches that an edge has packed if they repeat a deleted one. The edge then sends their messages.
@@ -190,7 +245,10 @@ pub(in crate::execution) async fn reject_deleted_batches(
         let Some(first) = result.as_ref().ok().copied().filter(|first| first.is_repeat) else { continue };
         Box::pin(barrier(hosted)).await?;
         let topic = hosted.state.topic(batch.topic.as_str());
-        if topic.is_none_or(|topic| is_gone(hosted, topic.id, (first.queue, first.offset), first.stored_at)) {
+        let count = u64::from(batch.batch.header().count);
+        if topic.is_none_or(|topic| {
+            is_gone(hosted, topic.id, (first.queue, first.offset), count, first.stored_at)
+        }) {
             let why =
                 format!("topic {} has deleted this batch, and takes it only as single messages", batch.topic);
             *result = Err(Refused::new(Code::PreconditionFailed, why).into());

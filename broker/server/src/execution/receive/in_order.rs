@@ -101,7 +101,7 @@ impl Poll<'_> {
                 left.push((queue, offset));
                 continue;
             }
-            let record_bytes = message_bytes(self.hosted, entry);
+            let record_bytes = self.answer_bytes(entry);
             if found >= batch || (found > 0 && bytes + record_bytes > RECEIVE_BYTES_MAX) {
                 plan.truncate(position);
                 break;

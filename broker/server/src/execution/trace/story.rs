@@ -275,6 +275,18 @@ impl Story {
                     page.of_group(commit.consumer_group, "offset committed", detail);
                 }
             }
+            Command::SkipMessages(skip)
+                if (skip.topic, skip.queue) == (self.topic, queue)
+                    && (skip.first..=skip.through).contains(&at) =>
+            {
+                let held = self.held(skip.consumer_group);
+                if held.phase() != Phase::Consumed && !held.is_passed {
+                    forget_delivery(held);
+                    held.set_phase(Phase::Consumed);
+                    held.attempt = 0;
+                    page.of_group(skip.consumer_group, "skipped", "by an operator".to_owned());
+                }
+            }
             Command::ResetProgress(reset) if reset.topic == self.topic => {
                 for (_, offset) in reset.queues.iter().filter(|(of, _)| *of == queue) {
                     let is_before = *offset <= at;

@@ -4,6 +4,7 @@ mod access;
 mod administration;
 mod bad_input;
 mod console;
+mod ends;
 mod failover;
 mod keys;
 mod manual;

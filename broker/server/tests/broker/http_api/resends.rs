@@ -10,13 +10,13 @@ fn two_groups() -> Cluster {
     })
 }
 
-fn purge(http: &Http, topic: &str) {
+pub(super) fn purge(http: &Http, topic: &str) {
     let preview = http.post(&format!("/v1/topics/{topic}/purge/preview"), "{}").ok();
     let request = json!({ "ends": preview["ends"], "created_ms": preview["created_ms"] });
     http.post(&format!("/v1/topics/{topic}/purge"), request.to_string()).ok();
 }
 
-fn retained(http: &Http, topic: &str) -> usize {
+pub(super) fn retained(http: &Http, topic: &str) -> usize {
     let queues = items(&http.get(&format!("/v1/topics/{topic}")).ok()["queues"]);
     let offset = |queue: &Value, field: &str| text(&queue[field]).parse::<usize>().expect("an offset");
     queues.iter().map(|queue| offset(queue, "max_offset") - offset(queue, "min_offset")).sum()

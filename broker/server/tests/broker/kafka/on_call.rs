@@ -273,8 +273,8 @@ fn a_rocketmq_group_skips_the_message_that_it_holds() {
         group: "g".into(),
         ..Default::default()
     };
-    assert_eq!(operator.skip(&request), (0, 1, 1));
-    assert_eq!(receive(32), ["held", "waiting"]);
+    assert_eq!(operator.skip(&request), (0, 1, 0));
+    assert_eq!(receive(32), ["waiting"]);
     assert_eq!(operator.skip(&SkipMessagesRequest { through: Some(2), ..request.clone() }), (2, 2, 0));
     for (request, reason) in [
         (request.clone(), "has consumed all"),
@@ -392,4 +392,39 @@ fn groups_whose_unconsumed_messages_are_about_to_expire_are_a_warning() {
     eventually("the warnings", || (expiring() == expected).then_some(()));
     configure(json!({ "cleanup.policy": "compact" }));
     assert_eq!(expiring(), []);
+}
+
+#[test]
+fn a_kafka_group_that_retention_has_overtaken_stays_a_warning_after_it_has_moved_on() {
+    let cluster = start_with(1, |config| {
+        let first = config.groups[0].clone();
+        config.groups.push(ledgermq_broker::config::GroupEntry { id: 2, name: "g2".into(), ..first });
+        config.topics.retention_check_ms = 100;
+    });
+    let (mut client, operator) = (Client::of(&cluster.nodes[0]), Operator::at(&cluster, 0));
+    client.create("orders");
+    for partition in [0, 7] {
+        client.append("orders", partition, &batch(&["a", "b", "c"], Codec::None));
+    }
+    let mut member = Member::at(client);
+    assert_eq!(
+        [(0, 1), (7, 2)].map(|(partition, at)| member.commit("orders", partition, at)),
+        [ErrorCode::NONE; 2]
+    );
+    admin(
+        &cluster.nodes[0],
+        "PATCH",
+        "/v1/topics/orders/config",
+        &json!({ "settings": { "retention.ms": "5" } }),
+    );
+    let is_reported = || {
+        let report = call!(operator, check_health(wire::CheckHealthRequest::default())).unwrap();
+        report
+            .findings
+            .iter()
+            .any(|of| (&*of.code, &*of.consumer_group, of.count) == ("messages_expired", GROUP, 3))
+    };
+    eventually("the warning", || is_reported().then_some(()));
+    assert_eq!([0, 7].map(|partition| member.commit("orders", partition, 3)), [ErrorCode::NONE; 2]);
+    assert!(is_reported());
 }

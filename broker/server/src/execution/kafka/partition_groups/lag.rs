@@ -187,6 +187,7 @@ pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
             is_complete = false;
             continue;
         };
+        hosted.partition_groups.losses.lock().note(group.as_str(), part.findings, hosted.now());
         lags.extend(part.lags.into_iter().map(|of| Consumption {
             group: group.to_string(),
             consumer_group: of.consumer_group,

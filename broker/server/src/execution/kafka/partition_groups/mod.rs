@@ -16,6 +16,7 @@ mod assigned;
 mod assignors;
 mod convert;
 pub(in crate::execution) mod lag;
+pub(in crate::execution) mod losses;
 mod members;
 mod reconciliation;
 mod timers;
@@ -53,6 +54,7 @@ pub(in crate::execution) struct PartitionGroups {
     turns: [tokio::sync::Mutex<()>; SIGNALS],
     timers: Mutex<timers::Timers>,
     lags: Mutex<lag::Sampled>,
+    losses: Mutex<losses::Losses>,
 }
 
 impl PartitionGroups {

@@ -1,0 +1,46 @@
+//! Stores retries again at the end of the log, with copies of their messages, while they wait in old segments.
+//!
+//! | Failure | Consequence |
+//! |---|---|
+//! | leadership changes after the copy | the copy is unused space, and the next leader makes another |
+//! | the retry becomes due meanwhile | apply does not carry it, and it moves with its retry topic |
+//! | its message cannot be read | it keeps its segment; an error in the log in every pass |
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use ledgermq_state::{Answer, CarryRetry, Command, LogPins};
+
+use super::hosted_group::{Ended, HostedGroup, unexpected};
+use super::records::{checked, copy_on_full_disk};
+
+/// Their messages are in memory together.
+const CARRIED_TOGETHER: usize = 16;
+
+/// Returns whether there were any.
+pub(super) async fn carry(hosted: &Arc<HostedGroup>, pins: LogPins, bytes_max: u64) -> Result<bool, Ended> {
+    let planner = Arc::clone(hosted);
+    let plan = move || {
+        let segment_bytes = planner.settings.retention.segment_bytes;
+        let read = |at, bytes| {
+            let read =
+                checked(&planner, at, planner.records.read(at, bytes)).map_err(|error| error.message)?;
+            read.ok_or_else(|| "it is released".to_owned())
+        };
+        planner.state.retry_carry_plan(&pins, segment_bytes, bytes_max, &read)
+    };
+    let retries = hosted.beside.run(plan).await?;
+    for chunk in retries.chunks(CARRIED_TOGETHER) {
+        try_join_all(chunk.iter().map(|retry| carry_one(hosted, retry.clone()))).await?;
+    }
+    Ok(!retries.is_empty())
+}
+
+async fn carry_one(hosted: &Arc<HostedGroup>, retry: CarryRetry) -> Result<(), Ended> {
+    let Some(reference) = copy_on_full_disk(hosted, retry.reference).await? else { return Ok(()) };
+    let command = Command::CarryRetry(CarryRetry { reference, ..retry });
+    match hosted.propose_on_full_disk(command.encode(hosted.now())).await? {
+        Answer::Carried(_) => Ok(()),
+        other => Err(unexpected("CarryRetry", &other)),
+    }
+}
