@@ -135,8 +135,6 @@ GATE_PART = "gate"
 PARTS = [GATE_PART, *NOT_IN_GATE]
 # The deadline of a test in the parts that consist of one long test.
 LONG_TEST_LIMITS_S = {"mixed": 40 * 60, "soak": 40 * 60}
-# Names that may match no test yet.
-RESERVED = ["jepsen-tests/soak"]
 # Tests of the gate that `--quick` omits, because they take most of its time.
 NOT_QUICK = ["broker/server/broker", "cli/access", "client/testing", "doc", "jepsen-tests", "raft-store/group"]
 # They run first, because they would starve the timers of the other tests.
@@ -209,7 +207,7 @@ def stale_names(tests: list[Test]) -> list[str]:
     """The names that match no test, or only tests that an earlier part has taken."""
     parts = split(tests)
     stale = [name for part, names in PART_NAMES.items() for name in unmatched(parts.get(part, []), names)]
-    return [name for name in stale if name not in RESERVED] + unmatched(tests, OTHER_NAMES)
+    return stale + unmatched(tests, OTHER_NAMES)
 
 
 def test_limit_s(tier: Tier, test: Test) -> float:
