@@ -209,9 +209,20 @@ impl Operator {
         Ok(())
     }
 
+    /// The command fails for the dead letters of a deleted topic. All others stay owed in the accounts.
     pub(super) async fn redrive(&mut self) -> anyhow::Result<()> {
-        let began = self.context.now();
-        let redriven = self.admin(&format!("dlq redrive {REJECTING_GROUP} --rate 2000")).await;
+        let (began, was_deleted) = (self.context.now(), *self.context.deletions.read().await > 0);
+        let (shell, endpoint) = (self.site.shell.clone(), self.site.access_points()?);
+        let command = format!("admin dlq redrive {REJECTING_GROUP} --rate 2000");
+        self.context.log("", command.as_str());
+        let arguments = Vec::from_iter(command.split(' ').chain(["--yes", "--endpoint", endpoint.as_str()]));
+        let redriven = self
+            .site
+            .until("a redrive", async |site| match site.supervised(shell.run(&arguments)).await? {
+                Err(error) if was_deleted && error.to_string().contains("its topic was deleted") => Ok(()),
+                outcome => outcome,
+            })
+            .await;
         self.record(self.since(began, Effect::Redrives, Topic::Events));
         redriven
     }
