@@ -87,6 +87,46 @@ impl BrokerState {
         (!is_retained).then_some(FormerPlace { offset: None, since })
     }
 
+    /// Whether the topic has a reader that its recorded deletions do not cover: an MQTT session, a consumer group
+    /// without a position, or one that has lost dead letters `since`. The leader knows further `subscribers`.
+    pub fn may_have_missed(
+        &self,
+        topic: TopicId,
+        subscribers: Vec<ConsumerGroupId>,
+        since: UnixMillis,
+    ) -> bool {
+        let readers = {
+            let applied = self.applied_state();
+            let Some(name) = applied.topics.get(&topic).map(|topic| topic.name.as_str()) else { return true };
+            let mut subscribers = subscribers.into_iter().chain(applied.members.subscribed_to(name));
+            if applied.devices.bindings.topics.contains_key(name)
+                || applied.devices.retention.contains_key(name)
+                || subscribers.any(|group| !applied.reads((group, topic, 0)))
+            {
+                return true;
+            }
+            let readers = applied.readers_of(topic).into_iter();
+            Vec::from_iter(
+                readers.filter_map(|group| Some(applied.consumer_groups.get(&group)?.name.clone())),
+            )
+        };
+        readers.iter().filter_map(|name| self.dead_letters_of(name)).any(|(letters, queue)| {
+            self.deletions(letters, queue, 0..u64::MAX).last().is_some_and(|deletion| deletion.at >= since)
+        })
+    }
+
+    /// Redriven messages that have only a dead letter below this offset left, and are not consumed yet.
+    pub fn redrives_needing(&self, letters: TopicId, before: u64) -> usize {
+        let named = {
+            let applied = self.applied_state();
+            let all = applied.redriven.iter().filter(|(_, source)| source.0 == letters && source.1 < before);
+            Vec::from_iter(all.map(|(&((_, topic, queue), offset), _)| (topic, queue, offset)))
+        };
+        let is_gone =
+            |&(topic, queue, offset): &_| self.locate(topic, QueueId(queue), QueueOffset(offset)).is_none();
+        named.into_iter().filter(is_gone).count()
+    }
+
     /// Messages that were recently deleted before a consumer group had consumed them, except by a purge.
     pub fn unread_losses(&self, now: UnixMillis) -> BTreeMap<(ConsumerGroupId, TopicId), u64> {
         let applied = self.applied_state();

@@ -160,7 +160,8 @@ impl Model {
                 Ok(())
             }
             (Command::ExpireMessages(expire), Answer::Expired { .. }) => {
-                self.accounts.letters_expire(expire.queues.first().map_or(0, |(_, min)| *min));
+                self.accounts.letters_expire(expire.queues.first().map_or(0, |(_, min)| *min), self.log_time);
+                self.order.have_letters_expired = true;
                 Ok(())
             }
             (Command::RaiseFeatureLevel(_), Answer::FeatureLevel(level)) => {

@@ -161,6 +161,15 @@ async fn delete_records(hosted: &HostedGroup, delete: &DeleteRecords) -> Result<
         Some((QueueId(of.queue), of.before.unwrap_or(end))).filter(|(_, before)| *before <= end)
     });
     let wanted: Vec<Option<(QueueId, u64)>> = wanted.collect();
+    let needed = wanted.iter().flatten().map(|&(_, before)| hosted.state.redrives_needing(topic.id, before));
+    if let needed @ 1.. = needed.sum::<usize>() {
+        let why = format!(
+            "{needed} dead letters of topic {} are redriven and not consumed yet, and their originals are gone; wait for \
+             the consumers, or reset their consumer group to take the redrives back",
+            topic.name
+        );
+        return Err(Refused::new(Code::PreconditionFailed, why).into());
+    }
     let command = Command::ExpireMessages(ExpireMessages {
         topic: topic.id,
         stored_before: hosted.now(),

@@ -27,6 +27,8 @@ const PAGE_BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 const CURSOR_OFFSET_BITS: u32 = 40;
 /// Marks a cursor of a search by key or id that has left the key index, and holds a queue offset of the references.
 const CURSOR_IN_REFERENCES: u64 = 1 << 63;
+/// Records of the key index that are examined for one page, beyond the size of the page. They may all be deleted.
+const RECORDS_PER_PAGE_MAX: usize = 1_024;
 /// References that are examined for one page.
 const REFERENCES_PER_PAGE_MAX: u32 = 1_024;
 
@@ -132,10 +134,12 @@ impl Page<'_> {
         from: u64,
     ) -> Result<Option<u64>, Refused> {
         let (hosted, mut from) = (self.hosted, PhysicalOffset(from));
-        loop {
+        for round in 0..2 {
+            // The second round of a full page only finds out whether there is another page.
+            let records_max = if round == 0 || self.is_full() { self.max } else { RECORDS_PER_PAGE_MAX };
             let (records, until) = match named_place(hosted, topic.id, key) {
                 Some(record) => (vec![record], None),
-                None => hosted.state.search_by_origin(topic.id, key, from, self.max),
+                None => hosted.state.search_by_origin(topic.id, key, from, records_max),
             };
             let mut messages = Vec::new();
             for record in records {
@@ -167,6 +171,7 @@ impl Page<'_> {
             let Some(next) = until else { return Ok(None) };
             from = next;
         }
+        Ok(Some(from.get()))
     }
 
     fn at(&mut self, topic: &TopicView, queue: QueueId, offset: QueueOffset) -> Result<(), Refused> {

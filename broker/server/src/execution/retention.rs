@@ -33,7 +33,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::auto_creation::expire_idle_groups;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::relocation::keep_relocating;
-use super::sealing::keep_sealing;
+use super::sealing::{keep_sealing, planning};
 use super::size_limit::{self, SizePlan};
 use crate::defects::{self, Defect};
 
@@ -145,7 +145,7 @@ async fn expire(hosted: &HostedGroup, plans: Vec<ExpireMessages>) -> Result<(), 
     Ok(())
 }
 
-/// A rolled-back message holds the log only within its last `log_bytes_max`.
+/// A rolled-back message holds the log only within its last `log_bytes_max`, and one segment while space is short.
 async fn carry_and_release(hosted: &Arc<HostedGroup>, log_bytes_max: Option<u64>) -> Result<(), Ended> {
     let (settings, now) = (hosted.settings.retention, hosted.now());
     let pins = look_at(hosted, BrokerState::log_pins).await?;
@@ -167,6 +167,8 @@ async fn carry_and_release(hosted: &Arc<HostedGroup>, log_bytes_max: Option<u64>
         || hosted.group.purge_waits_for_entries();
     let edge = if wants_all { pins.edge_of_full_log() } else { pins.edge() };
     let may_hold = hosted.has_room_for_messages() && edge > hosted.state.retention_view().released_below;
+    let when_short = planning(hosted).is_short.then_some(settings.segment_bytes);
+    let log_bytes_max = log_bytes_max.into_iter().chain(when_short).min();
     let held =
         move |state: &BrokerState| state.oldest_recent_rollback(now, settings.retention_ms, log_bytes_max);
     let held = if may_hold { look_at(hosted, held).await? } else { None };

@@ -360,6 +360,11 @@ impl Subscriptions {
         held.flat_map(|held| held.members.values()).any(|member| !member.is_over())
     }
 
+    /// The consumer groups that have recently announced or received from the topic.
+    pub fn groups_of(&self, topic: TopicId) -> Vec<ConsumerGroupId> {
+        self.reign.lock().known.keys().filter(|key| key.1 == topic).map(|key| key.0).collect()
+    }
+
     /// Some of the clients that receive for a group.
     pub fn members_of(&self, consumer_group: ConsumerGroupId) -> BTreeSet<String> {
         let reign = self.reign.lock();

@@ -129,6 +129,13 @@ impl Investigation<'_> {
             return Ok((queue, offset));
         }
         if let Some(place) = ends::former_place(self.hosted, record, stored) {
+            let group = state.consumer_group(&self.request.consumer_group);
+            if let Some((group, offset)) = group.zip(place.offset)
+                && state.locate_delivery(group.id, topic, queue, offset).is_some()
+            {
+                self.explanation.offset = Some(offset.get());
+                return Ok((queue, offset));
+            }
             let (code, verdict) = match ends::cause(self.hosted, topic, queue, place) {
                 Some(ExpiryCause::Time | ExpiryCause::QueueSize(_)) => (MessageState::Expired, "it expired"),
                 Some(ExpiryCause::Request) => (MessageState::Purged, "it was purged"),

@@ -2,9 +2,9 @@
 //! comes back by itself.
 
 use ledgermq_broker::BrokerConfig;
-use ledgermq_proto::admin::SetTopicRetentionRequest;
 use ledgermq_proto::admin::admin_client::AdminClient;
-use ledgermq_proto::rocketmq::{Code, SendMessageResponse};
+use ledgermq_proto::admin::{CreateTopicRequest, SetTopicRetentionRequest};
+use ledgermq_proto::rocketmq::{Code, MessageType, SendMessageResponse, TransactionResolution};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tonic::transport::Endpoint;
@@ -12,6 +12,7 @@ use tonic::transport::Endpoint;
 use crate::support::client::{Receive, code, id, message};
 use crate::support::small_disk::SmallDisk;
 use crate::support::{Client, Cluster, Node, eventually};
+use crate::transactions::{end, half};
 use crate::{kept_files, support};
 
 const DISK_MIB: u64 = 176;
@@ -137,6 +138,29 @@ fn a_purge_frees_a_full_disk_although_another_topic_has_an_older_message() {
     bed.wait_taken(&client, "after");
     let (_, orders) = bed.runtime.block_on(client.receive("orders", "readers", Receive::default()));
     assert_eq!(Vec::from_iter(orders.iter().map(id)), ["first"]);
+}
+
+#[test]
+fn a_rolled_back_message_does_not_fill_the_disk_with_purged_ones() {
+    let Some(bed) = Bed::start(1, |config| config.topics.retention_check_ms = 100) else { return };
+    bed.disks[0].resize(2 * DISK_MIB);
+    let (client, node, body) = (bed.client(0), &bed.cluster.nodes[0], "x".repeat(1 << 20));
+    bed.runtime.block_on(async {
+        let (name, message_type) = ("payments".to_owned(), MessageType::Transaction.into());
+        let topic = CreateTopicRequest { name, queues: 1, message_type, ..Default::default() };
+        support::admin(&bed.cluster, 0).await.create_topic(topic).await.expect("created");
+        let sent = client.try_send(vec![half("payments", "payment")]).await.expect("sent").entries.remove(0);
+        let ended = end(&client, "payments", &sent.transaction_id, TransactionResolution::Rollback).await;
+        assert_eq!(ended.0, Code::Ok);
+    });
+    for number in 0.. {
+        if node.hosted().group().is_short_of_room() {
+            break;
+        }
+        assert_eq!(code(bed.send(&client, &number.to_string(), &body).status.as_ref()), Code::Ok);
+    }
+    bed.runtime.block_on(support::purge(&bed.cluster, 0, "t"));
+    kept_files::await_deletion(node);
 }
 
 #[test]

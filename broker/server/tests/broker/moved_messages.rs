@@ -100,7 +100,7 @@ impl Bed {
                 format!("/v1/topics/{}/messages?{by}&max=1&with_body=true{from}", topic.replace('%', "%25"));
             let page = kafka::admin(self.node(), "GET", &path, &Value::Null);
             found.extend(page["messages"].as_array().into_iter().flatten().cloned());
-            let Some(next) = page["next"]["offset"].as_u64() else { return found };
+            let Some(next) = page["next"]["offset"].as_str() else { return found };
             from = format!("&from.group=g&from.offset={next}");
         }
     }

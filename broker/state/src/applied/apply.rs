@@ -445,7 +445,7 @@ impl Applied {
         self.drop_keeping_of_topic(id);
         self.drop_expired_unread(|_, topic| topic == id);
         self.drop_ends_of_topic(id);
-        self.end_redrives_from(id, u64::MAX, false);
+        self.end_redrives_from(id, u64::MAX);
         self.drop_lite_topics(id);
         self.drop_offsets(|_, topic| topic == id);
         self.drop_filters(|_, topic| topic == id);

@@ -17,7 +17,7 @@
 //!
 //! | While the original is gone | The delivery |
 //! |---|---|
-//! | the letter leaves its queue too | ends, and counts as expired unread |
+//! | the letter leaves its queue too | ends, and counts as lost unread. The leader rejects a purge that would do this |
 //! | the group is reset, or changes to offsets | ends, and the letter can be redriven again |
 
 use std::ops::Range;
@@ -242,6 +242,7 @@ impl Applied {
         if offset >= range.max || (offset < range.min && source.is_none()) {
             return Offered::Expired;
         }
+        let is_read_from_letter = source.is_some() && self.may_be_compacted(topic, queue, offset);
         let lease = Lease {
             until: self.scalars.now,
             popped_at: self.scalars.now,
@@ -261,7 +262,10 @@ impl Applied {
         let progress = subscription.progress_mut(queue, range.min);
         // A group that was reset has it before it again, or has it leased: nothing is lost.
         if progress.is_unseen(offset) {
-            return Offered::Yes;
+            if !is_read_from_letter {
+                return Offered::Yes;
+            }
+            progress.see(offset, offset + 1);
         }
         if let Some(source) = source {
             let key = ((group, topic, queue), offset);
@@ -280,6 +284,12 @@ impl Applied {
         }
         self.forget_skips((group, topic, queue), offset..offset + 1);
         Offered::Yes
+    }
+
+    /// Each replica compacts in its own time, so apply does not know whether the message is still there.
+    fn may_be_compacted(&self, topic: TopicId, queue: u32, offset: u64) -> bool {
+        self.topic_config(topic).is_compacted()
+            || self.keeping.seals.get(&(topic, queue)).is_some_and(|seal| offset < seal.clean_end)
     }
 
     /// The offsets `within` whose deliveries are open and name a dead letter.
@@ -318,13 +328,13 @@ impl Applied {
     }
 
     /// The messages of a topic below `min` are gone, and may have been dead letters.
-    pub(super) fn end_redrives_from(&mut self, letters: TopicId, min: u64, is_loss: bool) {
+    pub(super) fn end_redrives_from(&mut self, letters: TopicId, min: u64) {
         if self.topics.get(&letters).is_some_and(|topic| !topic.name.starts_with(DEAD_LETTER_TOPIC_PREFIX)) {
             return;
         }
         let ended = self.redriven.iter().filter(|(_, source)| source.0 == letters && source.1 < min);
         for (key, offset) in Vec::from_iter(ended.map(|(key, _)| *key)) {
-            if self.detach_redrive(key, offset) && is_loss {
+            if self.detach_redrive(key, offset) {
                 self.note_unread_loss(key.0, key.1, 1);
             }
         }
@@ -337,7 +347,7 @@ impl Applied {
         for ((key, offset), (letters, letter)) in
             Vec::from_iter(self.redriven.range(all).map(|(key, of)| (*key, *of)))
         {
-            if !self.detach_redrive(key, offset) {
+            if !self.detach_redrive(key, offset) && !self.may_be_compacted(topic, key.2, offset) {
                 continue;
             }
             let (redriver, queue) = (self.redriver(), DEAD_LETTER_QUEUE.get());

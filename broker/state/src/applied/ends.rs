@@ -257,8 +257,15 @@ impl Applied {
         }
     }
 
+    /// The consumer groups that have progress or offsets in the topic.
+    pub(crate) fn readers_of(&self, topic: TopicId) -> BTreeSet<ConsumerGroupId> {
+        let subscribed = self.subscriptions.keys().filter(|key| key.1 == topic).map(|key| key.0);
+        let committed = self.offsets.committed.keys().filter(|key| key.1 == topic).map(|key| key.0);
+        subscribed.chain(committed).collect()
+    }
+
     /// Whether the messages of the queue are owed to the consumer group, even if it has not come to this queue yet.
-    fn reads(&self, key @ (group, topic, queue): QueueOfGroup) -> bool {
+    pub(crate) fn reads(&self, key @ (group, topic, queue): QueueOfGroup) -> bool {
         let mut members = self.members.of_group(group).peekable();
         let is_broadcasting = members.peek().is_some()
             && members.all(|(_, of)| !of.member.consumes_by_offset() && !of.member.receives());

@@ -91,6 +91,13 @@ impl Members {
         self.joined.range(all).map(|(key, member)| (key.1, member))
     }
 
+    /// A group appears once for each such member.
+    pub(crate) fn subscribed_to<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = ConsumerGroupId> + 'a {
+        let wants =
+            move |joined: &JoinedMember| joined.member.subscriptions.iter().any(|of| of.topic == topic);
+        self.joined.iter().filter(move |(_, joined)| wants(joined)).map(|(key, _)| key.0)
+    }
+
     pub(crate) fn groups_of(&self, client: ClientHash) -> impl Iterator<Item = ConsumerGroupId> {
         let all = (client, ConsumerGroupId(0))..=(client, ConsumerGroupId(u32::MAX));
         self.groups_of.range(all).map(|(_, group)| *group)

@@ -296,9 +296,7 @@ impl Applied {
         if !is_as_planned || (cause == ExpiryCause::Time && !is_over) {
             return Ok(Answer::Expired { messages: 0, unread: 0 });
         }
-        let subscribed = self.subscriptions.keys().filter(|key| key.1 == topic).map(|key| key.0);
-        let committed = self.offsets.committed.keys().filter(|key| key.1 == topic).map(|key| key.0);
-        let readers: BTreeSet<ConsumerGroupId> = subscribed.chain(committed).collect();
+        let readers = self.readers_of(topic);
         let (mut messages, mut unread) = (0, 0);
         for &(queue, min) in &command.queues {
             self.note_deletion(command, (queue.get(), min), &readers);
@@ -307,7 +305,7 @@ impl Applied {
             unread += unread_here;
         }
         if let Some(range) = self.range(topic, 0) {
-            self.end_redrives_from(topic, range.min, cause != ExpiryCause::Request);
+            self.end_redrives_from(topic, range.min);
         }
         self.keeping.progress.expired_messages += messages;
         self.dirty.insert(RecordKey::RetentionProgress(Alone));

@@ -40,6 +40,8 @@ pub(crate) use reservations::Reservations;
 pub const PLAN_SCAN_ENTRIES_MAX: u64 = 4_096;
 /// A plan without a message is worth an entry in the log once it moves the group on by this much.
 pub const PLAN_SKIPPED_ENTRIES_MIN: u64 = 1_024;
+/// Fewer unwanted messages are passed at this age, or at half their retention.
+const UNWANTED_AGE_MS_MAX: u64 = 60_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueChoice {
@@ -405,7 +407,7 @@ impl BrokerState {
             let is_empty = plan.messages.is_empty()
                 && skipped < PLAN_SKIPPED_ENTRIES_MIN
                 && !plan.passes_gaps()
-                && (skipped == 0 || !self.is_closed());
+                && (skipped == 0 || !(self.is_closed() || self.has_aged_backlog(request)));
             if !is_empty {
                 plan.reservation.hold(&mut lane);
             }
@@ -416,6 +418,18 @@ impl BrokerState {
             plan.reservation.wake_waiters();
         }
         (!is_empty).then_some(plan)
+    }
+
+    /// Unwanted messages must be passed before they expire, or they would be reported as lost.
+    fn has_aged_backlog(&self, request: &ReceiveRequest) -> bool {
+        let retention_ms = self.topic_retention(request.topic, 0).retention_ms;
+        let age_ms =
+            if retention_ms == 0 { UNWANTED_AGE_MS_MAX } else { UNWANTED_AGE_MS_MAX.min(retention_ms / 2) };
+        let lags = self.queue_lags(Some(request.consumer_group), request.topic, request.now);
+        lags.iter().filter(|lag| lag.ready > 0).any(|lag| {
+            let oldest = self.stored_at(request.topic, lag.queue, lag.first_open.get());
+            oldest.is_some_and(|at| request.now.saturating_ms_since(at) >= age_ms)
+        })
     }
 
     fn candidates(&self, request: &ReceiveRequest, lane: &reservations::Lane) -> Option<Candidates> {

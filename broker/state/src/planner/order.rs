@@ -214,7 +214,8 @@ impl BrokerState {
         let is_draining = || {
             self.applied_state().generations.first_undrained(request.consumer_group, request.topic).is_some()
         };
-        unwanted >= PLAN_SKIPPED_ENTRIES_MIN || (unwanted > 0 && (is_draining() || self.is_closed()))
+        unwanted >= PLAN_SKIPPED_ENTRIES_MIN
+            || (unwanted > 0 && (is_draining() || self.is_closed() || self.has_aged_backlog(request)))
     }
 
     fn queues_in_turn(&self, request: &ReceiveRequest) -> Option<Vec<u32>> {

@@ -211,3 +211,30 @@ fn a_redriven_letter_outlasts_its_original_and_is_open_again_if_its_group_loses_
     bed.delete(letters, (0, 1), ExpiryCause::Time);
     assert_eq!((bed.receive(8), bed.lost()), (vec![], vec![1]));
 }
+
+#[test]
+fn in_a_compacted_topic_no_reset_takes_a_redriven_letter_from_its_group() {
+    let mut bed = Bed::at(5, 1);
+    bed.replica.set_config(bed.topic, &[ledgermq_common::topic_config::CLEANUP_POLICY.to("compact")]);
+    bed.give_up_first();
+    bed.redrive();
+    bed.reset(0);
+    assert_eq!(bed.replica.state.open_dead_letters("billing"), 1);
+    assert_eq!(bed.redrive(), Answer::Redriven(vec![DeliveryOutcome::Done]));
+    assert!(bed.replica.state.has_redrives(bed.group, bed.topic));
+    assert_eq!(offsets(&bed.receive(8)), [(0, 0)]);
+}
+
+#[test]
+fn a_few_unwanted_messages_are_passed_after_a_minute_so_that_their_expiry_is_no_loss() {
+    let mut bed = Bed::at(5, 3);
+    let plans = |Bed { replica, group, topic }: &Bed| {
+        let request =
+            ReceiveRequest { filter: TagFilter::tags(["wanted"]), ..replica.request(*group, *topic, 8) };
+        replica.state.plan_receive(&request).is_some()
+    };
+    bed.replica.pass_ms(50_000);
+    assert!(!plans(&bed));
+    bed.replica.pass_ms(10_000);
+    assert!(plans(&bed));
+}

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | S4 a batch is stored whole or not at all | its ids are all new and get the next offsets of their queues, or are all known; one of which some are known is refused, with how many and the first, and stores nothing |
 //! | it is stored once | the answer to a repeat has the first places, whichever entries stored them |
-//! | only what has expired unconsumed is stored again | a new copy has the next number, and the copy before it is below its queue's minimum; from feature level 5 on, some reader had not consumed it, or it was delayed |
+//! | only what has expired unconsumed is stored again | a new copy has the next number, and the copy before it is below its queue's minimum; from feature level 5 on, some reader had not consumed it, it was delayed, or a dead letter has expired since it was stored |
 //! | queue offsets have no gap | a new place is the next offset of its queue, also within a batch |
 //! | each consumer group gets everything | [`Deliveries`] of its own for each; in the end none was never given a message |
 //! | P4 a message that is not acknowledged goes to the dead letters | [`Deliveries`]: when its attempts are used up, by the entry that ends its delivery, once |
@@ -41,6 +41,8 @@ pub struct Accounts {
     subscribed: BTreeSet<(ConsumerGroupId, Book)>,
     /// Expired places for which the state has recorded that every reader had consumed them.
     consumed: BTreeSet<(Book, Place)>,
+    /// The leader cannot tell whether an older message had ended as one of those letters.
+    letters_expired_at: Option<UnixMillis>,
     deliveries: BTreeMap<(Reader, Book), Deliveries>,
     /// In the order of the dead-letter queue of each group.
     letters: BTreeMap<Reader, Vec<(Place, DeadLetterReason)>>,
@@ -98,8 +100,11 @@ impl Accounts {
 
     /// The window does not have the place of a delayed message, so the leader may not know that it was consumed.
     fn is_lost(&self, book: Book, place: Place) -> bool {
+        let stored_at = self.queue(book, place.0).get(place.1.get() as usize).map(|kept| kept.stored_at);
         place.1 < self.min(book, place.0)
-            && (book == Book::Reminders || !self.consumed.contains(&(book, place)))
+            && (book == Book::Reminders
+                || stored_at <= self.letters_expired_at
+                || !self.consumed.contains(&(book, place)))
     }
 
     /// Whether the book has a reader, and each one has consumed the message.
@@ -315,7 +320,8 @@ impl Accounts {
     }
 
     /// A dead-letter queue lost its oldest letters.
-    pub(super) fn letters_expire(&mut self, min: u64) {
+    pub(super) fn letters_expire(&mut self, min: u64, now: UnixMillis) {
+        self.letters_expired_at = Some(now);
         self.deliveries.values_mut().for_each(|of| of.letters_expire(min));
     }
 

@@ -61,9 +61,12 @@ pub struct Order {
     stored: BTreeMap<Step, Place>,
     /// Of steps that were sent again after they had expired, by number.
     copies: BTreeMap<(Step, usize), Place>,
-    expired: BTreeSet<Place>,
+    /// With whether the state has recorded that the step was consumed.
+    expired: BTreeMap<Place, bool>,
     /// From feature level 5 on, a consumed step does not count as expired.
     pub(super) records_ends: bool,
+    /// Then the leader cannot tell whether a step had ended as one of those letters.
+    pub(super) have_letters_expired: bool,
     steps: BTreeMap<Place, Step>,
     deliveries: BTreeMap<Place, Delivery>,
     /// Per message group: the numbers below this one are consumed.
@@ -114,8 +117,9 @@ impl Default for Order {
             next_offset: BTreeMap::new(),
             stored: BTreeMap::new(),
             copies: BTreeMap::new(),
-            expired: BTreeSet::new(),
+            expired: BTreeMap::new(),
             records_ends: false,
+            have_letters_expired: false,
             steps: BTreeMap::new(),
             deliveries: BTreeMap::new(),
             consumed_below: BTreeMap::new(),
@@ -143,7 +147,11 @@ impl Order {
     }
 
     pub fn has_expired(&self, step: Step) -> bool {
-        self.place(step).is_some_and(|place| self.expired.contains(&place))
+        self.place(step).is_some_and(|place| self.is_lost(place))
+    }
+
+    fn is_lost(&self, place: Place) -> bool {
+        self.expired.get(&place).is_some_and(|is_consumed| !is_consumed || self.have_letters_expired)
     }
 
     pub fn is_consumed(&self, step: Step) -> bool {
@@ -239,10 +247,8 @@ impl Order {
                 for (queue, min) in &expire.queues {
                     let end = self.next_offset.get(queue).copied().unwrap_or(0);
                     for place in (0..(*min).min(end)).map(|offset| (*queue, QueueOffset(offset))) {
-                        if !self.records_ends || self.deliveries.get(&place).is_none_or(|of| !of.is_consumed)
-                        {
-                            self.expired.insert(place);
-                        }
+                        let is_consumed = self.deliveries.get(&place).is_some_and(|of| of.is_consumed);
+                        self.expired.entry(place).or_insert(self.records_ends && is_consumed);
                         self.consume(place);
                     }
                 }
@@ -325,9 +331,7 @@ impl Order {
                 }
                 continue;
             }
-            if number > 0
-                && !self.place_of_copy(step, number - 1).is_some_and(|at| self.expired.contains(&at))
-            {
+            if number > 0 && !self.place_of_copy(step, number - 1).is_some_and(|at| self.is_lost(at)) {
                 return Err(format!("{step:?} has not expired, and was stored again at {place:?}"));
             }
             let generation = generation.get();

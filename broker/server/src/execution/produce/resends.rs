@@ -12,7 +12,7 @@
 //! | the deleted batch record of the send | stored as single records, which the window does not have |
 //!
 //! The recorded [`Deletion`] says whether every consumer group had consumed a message. There is none below feature level
-//! 5, and it does not cover partition groups. A deleted message then counts as consumed only if it has outlived its
+//! 5, and it does not cover partition groups, MQTT sessions, groups without a position, or dead letters. A deleted message then counts as consumed only if it has outlived its
 //! retention and no consumer group has missed a message of its topic. A message that is deleted after this check was
 //! retained while its send was in flight, and the send is a duplicate.
 
@@ -30,6 +30,7 @@ use ledgermq_state::{Deletion, FormerPlace, StoredMessage, TimerState, TopicId};
 
 use super::{Ended, HostedGroup, packing, record_of};
 use crate::execution::ends::has_outlived_retention;
+use crate::execution::message_query::locate;
 use crate::execution::offsets::barrier;
 use crate::execution::records::record_at;
 
@@ -170,7 +171,13 @@ fn was_consumed(
         return has_run_out() && !hosted.state.has_expired_unread(topic);
     }
     deletions.iter().all(|deletion| deletion.is_consumed)
-        && (has_run_out() || !hosted.has_partition_group(topic))
+        && (has_run_out() || !has_unrecorded_reader(hosted, topic, visible_at))
+}
+
+/// Whether someone may have missed a message of this time, although every group with a position had consumed it.
+fn has_unrecorded_reader(hosted: &HostedGroup, topic: TopicId, visible_at: UnixMillis) -> bool {
+    hosted.has_partition_group(topic)
+        || hosted.state.may_have_missed(topic, hosted.subscriptions.groups_of(topic), visible_at)
 }
 
 /// Whether a delayed message has fired and was then deleted. The window does not have its queue offset. If it cannot
@@ -182,6 +189,12 @@ fn is_timer_deleted(
     stored_at: UnixMillis,
 ) -> Result<bool, Refused> {
     let state = &hosted.state;
+    let moved = Some(state.current_address(timer)).filter(|address| *address != timer);
+    if let Some(moved) = moved
+        && locate(hosted, moved)?.is_some_and(|found| found.place.is_some())
+    {
+        return Ok(false);
+    }
     let may_have_deleted = |queue: QueueId, since: UnixMillis| {
         let start = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.start);
         let offset = state.place_of_expired(topic, queue, timer).map(|(offset, _)| offset);

@@ -74,6 +74,28 @@ fn a_skip_redelivers_nothing_and_retries_of_ended_messages_stay_duplicates_after
 }
 
 #[test]
+fn a_purged_message_is_stored_again_for_a_group_without_a_position_or_whose_dead_letter_is_purged() {
+    for is_dead_letter in [false, true] {
+        let cluster = start(1);
+        let http = payments(&cluster, "NORMAL");
+        let waiting = if is_dead_letter { GROUP } else { "/v1/topics/payments/groups/late" };
+        http.assert_drained(waiting);
+        pay(&http, "paid");
+        let received = http.receive(GROUP, "", 1);
+        if is_dead_letter {
+            give_up(&http, &received);
+            purge(&http, "%25DLQ%25ledger");
+        } else {
+            http.ack(GROUP, &received).ok();
+        }
+        purge(&http, "payments");
+        assert_eq!(pay(&http, "paid"), pay(&http, "paid"));
+        assert_eq!(sorted_bodies(&http.receive(waiting, "", 1)), ["paid"]);
+        assert_eq!(retained(&http, "payments"), 1);
+    }
+}
+
+#[test]
 fn a_batch_is_stored_again_unless_all_of_it_was_consumed_before_the_purge() {
     let cluster = start(1);
     let http = payments(&cluster, "NORMAL");
@@ -102,6 +124,10 @@ fn dead_letters_are_redriven_after_a_purge_and_fail_with_the_reason_once_their_t
         purge(&http, "payments");
         assert_eq!(redrive(&cluster, &http, &[0, 1]).ok()["redriven"], 2);
         restart(&mut cluster);
+        let mut emptying = http.post("/v1/topics/%25DLQ%25ledger/purge/preview", "{}").ok();
+        emptying = json!({ "ends": emptying["ends"], "created_ms": emptying["created_ms"] });
+        let rejected = http.post("/v1/topics/%25DLQ%25ledger/purge", emptying.to_string());
+        rejected.problem(409, "PRECONDITION_FAILED", "2 dead letters of topic %DLQ%ledger are redriven");
         let again = http.receive(GROUP, "", 2);
         let content = |message: &Value| {
             let mut fields = message.as_object().expect("an object").clone();
@@ -158,6 +184,23 @@ fn no_query_returns_a_purged_message_of_any_type() {
         cluster.nodes[0].start();
         cluster.wait_ready();
     }
+}
+
+#[test]
+fn a_query_pages_through_many_purged_messages_of_its_key() {
+    let cluster = start(1);
+    let http = payments(&cluster, "NORMAL");
+    let messages = vec![json!({ "keys": ["order"], "body": "purged" }); 30];
+    for _ in 0..50 {
+        http.post("/v1/topics/payments/batch", json!({ "messages": messages }).to_string()).ok();
+    }
+    purge(&http, "payments");
+    http.send("payments", "key=order", "retained");
+    let first = http.get("/v1/topics/payments/messages?key=order&max=1").ok();
+    let (group, offset) = (text(&first["next"]["group"]), text(&first["next"]["offset"]));
+    let from = format!("from.group={group}&from.offset={offset}");
+    let second = http.get(&format!("/v1/topics/payments/messages?key=order&max=1&{from}")).ok();
+    assert_eq!([first, second].map(|page| page["messages"].as_array().map_or(0, Vec::len)), [0, 1]);
 }
 
 #[test]

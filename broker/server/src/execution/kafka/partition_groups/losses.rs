@@ -5,10 +5,11 @@
 //! adds up the growth of that distance in memory. A new leader knows only the distance that remains.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use ledgermq_admin::codes::Problem;
-use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_proto::admin::Finding;
 use ledgermq_proto::admin::inspection::CommittedQueues;
 use ledgermq_state::{ExpiryCause, Loss, TopicId, TopicView};
@@ -25,6 +26,8 @@ pub(super) struct Losses {
     known: BTreeMap<Key, (u64, Loss)>,
     /// On every leader: its topics in which a sample has shown offsets.
     read_topics: BTreeSet<TopicId>,
+    /// On every leader: the markers and aborted messages that follow a committed offset, which no consumer gets.
+    invisible: BTreeMap<(String, TopicId, u32), Range<u64>>,
 }
 
 impl Losses {
@@ -55,7 +58,11 @@ pub(in crate::execution) fn overtaken(
     hosted.partition_groups.losses.lock().read_topics.insert(topic.id);
     let here = committed.iter().find(|of| (of.group_id, of.topic_id) == (hosted.id.get(), topic.id.get()))?;
     let lost = (0u32..).zip(hosted.state.queue_ranges(topic.id)?).filter_map(|(queue, range)| {
-        let offset = *here.offsets.get(&queue).filter(|offset| **offset < range.start)?;
+        let key = (consumer_group.to_owned(), topic.id, queue);
+        let offset = first_owed(hosted, key, *here.offsets.get(&queue)?, &range);
+        if offset >= range.start {
+            return None;
+        }
         let deletions = hosted.state.deletions(topic.id, QueueId(queue), offset..range.start).into_iter();
         let purged =
             deletions.filter(|of| of.cause == ExpiryCause::Request).map(|of| of.to - of.from.max(offset));
@@ -64,6 +71,27 @@ pub(in crate::execution) fn overtaken(
     let count = Some(lost.sum()).filter(|count| *count > 0)?;
     let (consumer_group, topic) = (consumer_group.to_owned(), topic.name.clone());
     Some(Finding { consumer_group, topic, count, ..Problem::MessagesExpired.finding() })
+}
+
+/// The offset of the first message that the group is owed, which can be read only while it is retained.
+fn first_owed(
+    hosted: &HostedGroup,
+    key: (String, TopicId, u32),
+    committed: u64,
+    retained: &Range<u64>,
+) -> u64 {
+    let losses = || hosted.partition_groups.losses.lock();
+    let known = losses().invisible.remove(&key).filter(|range| range.contains(&committed));
+    let mut owed = known.map_or(committed, |range| range.end);
+    if retained.contains(&owed) {
+        let read =
+            hosted.state.read_queue(key.1, QueueId(key.2), QueueOffset(owed), QueueOffset(retained.end), 1);
+        owed = read.messages.first().map_or(read.next, |(offset, _)| *offset).get();
+    }
+    if owed > committed {
+        losses().invisible.insert(key, committed..owed);
+    }
+    owed
 }
 
 impl HostedGroup {
