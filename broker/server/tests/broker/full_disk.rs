@@ -153,10 +153,9 @@ fn a_rolled_back_message_does_not_fill_the_disk_with_purged_ones() {
         let ended = end(&client, "payments", &sent.transaction_id, TransactionResolution::Rollback).await;
         assert_eq!(ended.0, Code::Ok);
     });
-    for number in 0.. {
-        if node.hosted().group().is_short_of_room() {
-            break;
-        }
+    let is_short = || node.hosted().group().is_short_of_room();
+    eventually("the larger disk", || (!is_short()).then_some(()));
+    for number in (0..).take_while(|number| *number < 70 || !is_short()) {
         assert_eq!(code(bed.send(&client, &number.to_string(), &body).status.as_ref()), Code::Ok);
     }
     bed.runtime.block_on(support::purge(&bed.cluster, 0, "t"));

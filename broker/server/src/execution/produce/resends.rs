@@ -30,7 +30,7 @@ use ledgermq_state::{Deletion, FormerPlace, StoredMessage, TimerState, TopicId};
 
 use super::{Ended, HostedGroup, packing, record_of};
 use crate::execution::ends::has_outlived_retention;
-use crate::execution::message_query::locate;
+use crate::execution::message_query::{place_of, with_id};
 use crate::execution::offsets::barrier;
 use crate::execution::records::record_at;
 
@@ -136,7 +136,9 @@ fn is_deleted(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result
     let first = state.stored_before(topic, [(record.id, fingerprint)]).and_then(|mut first| first.pop());
     let Some(first) = first else { return Ok(None) };
     Ok(Some(match state.scheduled_before(topic, &record) {
-        Some(timer) => is_timer_deleted(hosted, topic, timer, first.stored_at)?,
+        Some(timer) => {
+            is_timer_deleted(hosted, topic, timer, first.stored_at)? && !is_queued(hosted, topic, message)?
+        }
         None => is_gone(hosted, topic, (first.queue, first.offset), 1, first.stored_at),
     }))
 }
@@ -189,12 +191,6 @@ fn is_timer_deleted(
     stored_at: UnixMillis,
 ) -> Result<bool, Refused> {
     let state = &hosted.state;
-    let moved = Some(state.current_address(timer)).filter(|address| *address != timer);
-    if let Some(moved) = moved
-        && locate(hosted, moved)?.is_some_and(|found| found.place.is_some())
-    {
-        return Ok(false);
-    }
     let may_have_deleted = |queue: QueueId, since: UnixMillis| {
         let start = state.queue_bounds(topic, queue).map_or(0, |bounds| bounds.start);
         let offset = state.place_of_expired(topic, queue, timer).map(|(offset, _)| offset);
@@ -220,6 +216,21 @@ fn is_timer_deleted(
     Ok(state.timer(due, timer) == TimerState::Over
         && may_have_deleted(queue, due)
         && state.place_of_record(topic, queue, timer, Some(due)).is_none())
+}
+
+/// Finds a delayed message that is no longer at the place of its timer, because it was carried or has moved.
+fn is_queued(hosted: &HostedGroup, topic: TopicId, message: &Message) -> Result<bool, Refused> {
+    let nonce = system_property(&message.properties.user, NONCE);
+    for found in with_id(hosted, topic, &message.id, 2 * COPIES_MAX) {
+        let (record, stored) = found?;
+        let is_it = stored.body == message.body
+            && stored.properties.deliver_at_ms == message.properties.deliver_at_ms
+            && system_property(&stored.properties.user, NONCE) == nonce;
+        if is_it && place_of(hosted, record, &stored).is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether the response to a packed send names a batch record of which a message was deleted unconsumed.
