@@ -113,7 +113,7 @@ pub struct Delivery {
     /// `QUEUE:OFFSET` if the protocol tells those.
     pub position: Option<String>,
     pub envelope: Envelope,
-    /// The reader had no earlier request under way, and nothing in a buffer, at this time.
+    /// The reader had no earlier request in flight, and nothing in a buffer, at this time.
     pub asked_at: Duration,
     /// The reader asks to make it a dead letter.
     pub is_given_up: bool,
