@@ -10,6 +10,7 @@
 //! | A group answers | What is done |
 //! |---|---|
 //! | messages | that is the answer |
+//! | messages, while the leader of the named group has not answered its look | its messages are the answer if they come within [`SLOW_LOOK_AWAITED`]: otherwise a busy group would win every poll against a slow one |
 //! | none before the poll is over, because its leader leaves | that is the answer: the client asks again |
 //! | none at the end of the poll | another group may be about to deliver: the answer if none does |
 //! | it does not have the topic, forbids reading it, has no room for a poll, or has no leader | the others are waited for; the answer if they all do |
@@ -29,20 +30,23 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _};
 use ledgermq_common::{GroupName, Term};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::Consumer;
 use crate::consume::receive::OnOutage;
 use crate::request::topology::TopicKnowledge;
-use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, ReceiveRequest};
+use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, ReceiveRequest, answer_by};
 
 /// The longest time between the first looks into two groups: enough for an answer of one that has messages, on a busy
 /// machine too. A short poll leaves less: each group needs its time in it.
 const NEXT_GROUP_AFTER: Duration = Duration::from_millis(250);
+/// At most a quarter of the lease of the messages that wait meanwhile.
+const SLOW_LOOK_AWAITED: Duration = Duration::from_secs(3);
 /// A leader ends a poll that found nothing so much before its time at most.
 const AT_THE_END: Duration = Duration::from_millis(100);
 /// A group that has no leader for longer gives the messages back by the end of their leases.
@@ -115,6 +119,28 @@ impl Polls<'_> {
         }
         answer
     }
+
+    /// The messages of the named group, if it has a leader that delivers them in time.
+    async fn slow_look(
+        &self,
+        polls: &mut (impl Stream<Item = (&GroupName, Answer)> + Unpin),
+    ) -> Option<GroupResponse> {
+        let GroupRequest::Receive(receive) = self.request else { return None };
+        let named = self.groups.first()?.group;
+        self.consumer.router.caller().leaders().get(named).leader?;
+        let patience = SLOW_LOOK_AWAITED.min(Duration::from_millis(receive.invisible_ms / 4));
+        let until = (Instant::now() + patience).min(answer_by(self.context));
+        loop {
+            let (group, answer) = timeout_at(until, polls.next()).await.ok()??;
+            if group == named {
+                return answer.ok().filter(has_messages);
+            }
+        }
+    }
+}
+
+fn has_messages(response: &GroupResponse) -> bool {
+    matches!(response, GroupResponse::Receive(received) if !received.messages.is_empty())
 }
 
 impl Drop for Polls<'_> {
@@ -189,9 +215,11 @@ impl Consumer {
             _ => until,
         };
         let share = poll_until.saturating_duration_since(begins) / (2 * groups.len().max(1) as u32);
+        let named_has_nothing = &CancellationToken::new();
         let mut polls = FuturesUnordered::new();
-        let has_choice = poll_until > begins + AT_THE_END
-            && groups.iter().skip(1).any(|group| self.may_have_topic(group, request));
+        // A short poll is no more than a look.
+        let is_long = poll_until > begins + AT_THE_END;
+        let has_choice = is_long && groups.iter().skip(1).any(|group| self.may_have_topic(group, request));
         for (index, poll) in asked.groups.iter().enumerate() {
             let (asked, group) = (&asked, poll.group);
             polls.push(async move {
@@ -208,9 +236,18 @@ impl Consumer {
                         let look = ReceiveRequest { poll_until: Instant::now(), ..receive.clone() };
                         Some(asked.call(poll, &GroupRequest::Receive(look), until).await)
                     };
-                    if let Some(answer) = turn.take(look, || asked.call(poll, request, until)).await {
+                    let long_poll = || {
+                        if index == 0 {
+                            named_has_nothing.cancel();
+                        }
+                        asked.call(poll, request, until)
+                    };
+                    if let Some(answer) = turn.take(look, long_poll).await {
                         return (group, answer);
                     }
+                }
+                if index == 0 && is_long {
+                    named_has_nothing.cancel();
                 }
                 // A timer for a time that has come still waits for the next millisecond.
                 if Instant::now() < begins {
@@ -222,6 +259,9 @@ impl Consumer {
         }
         let (mut nothing, mut failed, mut outage) = (None, None, None);
         while let Some((group, answer)) = polls.next().await {
+            if Some(group) == groups.first() {
+                named_has_nothing.cancel();
+            }
             match answer {
                 Ok(GroupResponse::Refused(refused))
                     if matches!(refused.code, Code::TopicNotFound | Code::Forbidden) =>
@@ -241,7 +281,13 @@ impl Consumer {
                     outage = Some(Err(error));
                 }
                 Err(error) => failed = Some(Err(error)),
-                Ok(answer) => return Ok(answer),
+                Ok(answer) if named_has_nothing.is_cancelled() || !has_messages(&answer) => {
+                    return Ok(answer);
+                }
+                Ok(answer) => {
+                    let preferred = named_has_nothing.run_until_cancelled(asked.slow_look(&mut polls)).await;
+                    return Ok(preferred.flatten().unwrap_or(answer));
+                }
             }
         }
         outage.or(nothing).or(failed).unwrap_or(Err(CallFailed::TopologyUnknown))

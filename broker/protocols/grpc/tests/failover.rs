@@ -381,3 +381,33 @@ async fn a_stopping_node_does_not_delay_the_error_that_ends_a_poll() {
     assert_eq!(status.code(), Code::InternalServerError);
     assert!(began.elapsed() < Duration::from_millis(900), "{:?}", began.elapsed());
 }
+
+#[tokio::test]
+async fn a_busy_broker_group_does_not_starve_a_slow_one() {
+    let busy = Cluster::start(1).await;
+    let slow = Cluster::start_beside(&busy, "group-2").await;
+    busy.elect(Some(1));
+    slow.elect(Some(2));
+    slow.agreed.shares_topics.store(true, Ordering::SeqCst);
+    *slow.agreed.lease_time.lock() = Duration::from_millis(600);
+    let mut through = batch_client(slow.node(2).client_addr).await;
+    for (group, prefix, count) in [(GROUP, "busy", 8), ("group-2", "slow", 2)] {
+        for number in 0..count {
+            let mut request = batch(&[(TOPIC, &format!("{prefix}-{number}"))]);
+            request.broker_group = group.to_owned();
+            let answer = through.store_batch(java(request)).await.expect("gRPC OK").into_inner();
+            assert_eq!(code_of(&answer.status), Code::Ok);
+        }
+    }
+    let mut consumer = client(slow.node(2).client_addr).await;
+    for (wait_s, expected) in [(5, "slow-0"), (0, "slow-1"), (5, "busy-")] {
+        let mut poll = receive(Some(Duration::from_secs(wait_s)));
+        poll.message_queue.as_mut().and_then(|queue| queue.broker.as_mut()).expect("a broker").name =
+            "group-2".to_owned();
+        let mut poll = request("RUST", Duration::from_secs(20), poll);
+        poll.metadata_mut().insert(ledgermq_proto::REPORT_OUTAGES_HEADER, 1.into());
+        let (_, messages) = collect(&mut consumer, poll).await;
+        let id = &messages[0].system_properties.as_ref().expect("properties").message_id;
+        assert!(id.starts_with(expected), "{id} came instead of {expected}");
+    }
+}

@@ -58,6 +58,10 @@ pub struct Agreed {
     pub arrived: Notify,
     /// What became of the answers with messages, as their leader hears of it.
     pub answers: watch::Sender<Answers>,
+    /// How long the commit of a lease takes.
+    pub lease_time: Mutex<Duration>,
+    /// The nodes of the group assume that the other groups have its topics too.
+    pub shares_topics: AtomicBool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +144,10 @@ impl LocalGroups for Member {
                 loop {
                     let arrived = self.agreed.arrived.notified();
                     if let Some(received) = self.deliver() {
+                        let lease_time = *self.agreed.lease_time.lock();
+                        if !lease_time.is_zero() {
+                            tokio::time::sleep(lease_time).await;
+                        }
                         return Ok(GroupResponse::Receive(received));
                     }
                     tokio::select! {
@@ -245,7 +253,7 @@ impl Topology for FixedTopology {
 
     /// Of other groups it knows no topic, as a replica that has started and not applied its log.
     fn topic(&self, group: &GroupName, topic: &TopicName) -> TopicKnowledge {
-        if *group != self.group {
+        if *group != self.group && !self.agreed.shares_topics.load(Ordering::SeqCst) {
             return TopicKnowledge::Absent;
         }
         self.agreed.topics.lock().get(topic).cloned().map_or(TopicKnowledge::Absent, TopicKnowledge::Known)
