@@ -43,7 +43,7 @@ use ledgermq_common::limits::{MESSAGE_ID_WINDOW_IDS_MAX, MESSAGE_ID_WINDOW_MS};
 
 use super::LOG_TARGET;
 use super::applied::lite::is_lite;
-use super::applied::window::WindowView;
+use super::applied::window::{WindowEntry, WindowView};
 use super::applied::{Applied, Scalars};
 use super::chunked_map::ChunkedMap;
 use super::command::wire::{FieldReader, MalformedField, put_list};
@@ -58,7 +58,7 @@ use super::list_file::Output;
 use super::meta_store::{MetaStore, MetaStoreError};
 use super::names::TopicId;
 use super::records::{RecordKey, RecordValue};
-use super::runs::{Numbered, RunFile, RunSet, compact, write_sorted};
+use super::runs::{Numbered, RunFile, RunSet, compact, runs_to_merge, write_sorted};
 use super::shared_records::SharedRecords;
 use super::timers::{TimerKey, TimerTail};
 
@@ -237,8 +237,9 @@ impl CheckpointFiles {
         self.write_index(&mut manifest, cut)?;
         self.write_timers(&mut manifest, cut)?;
         self.write_keys(&mut manifest, cut)?;
-        self.write_ids(&mut manifest, &cut.ids)?;
+        self.write_ids(&mut manifest, cut.ids.iter())?;
         manifest.drop_old_ids(cut.scalars.now);
+        self.merge_ids(&mut manifest, cut.scalars.now)?;
         self.damage.check()?;
         fs::File::open(&self.directory)?.sync_all()?;
 
@@ -280,8 +281,12 @@ impl CheckpointFiles {
         DerivedFile { kind, number }.path_in(&self.directory)
     }
 
-    fn write_ids(&self, manifest: &mut Manifest, ids: &WindowView) -> Result<(), MetaStoreError> {
-        let mut ids = ids.iter().peekable();
+    fn write_ids<'a>(
+        &self,
+        manifest: &mut Manifest,
+        ids: impl Iterator<Item = &'a WindowEntry>,
+    ) -> io::Result<()> {
+        let mut ids = ids.peekable();
         while let Some(first) = ids.peek() {
             let mut file = IdsFile { number: manifest.take_number(), ids: 0, newest: first.stored_at };
             let path = self.path(FileKind::Ids, file.number);
@@ -293,6 +298,28 @@ impl CheckpointFiles {
             manifest.ids.push(file);
         }
         Ok(())
+    }
+
+    /// Each checkpoint adds a file. Each snapshot links all of them, and its reader holds all of them open.
+    fn merge_ids(&self, manifest: &mut Manifest, now: UnixMillis) -> io::Result<()> {
+        let counts = Vec::from_iter(manifest.ids.iter().map(|file| file.ids as usize));
+        let Some(first) = runs_to_merge(&counts).map(|merged| counts.len() - merged) else { return Ok(()) };
+        if counts.iter().skip(first).sum::<usize>() > IDS_PER_FILE_MAX {
+            return Ok(());
+        }
+        let mut ids = Vec::new();
+        for file in manifest.ids.split_off(first) {
+            let path = self.path(FileKind::Ids, file.number);
+            read_ids_file(&path, |id| ids.push(id)).inspect_err(|error| {
+                if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) {
+                    self.damage.report(format!("{}: {error}", path.display()));
+                }
+            })?;
+        }
+        // Ids leave the window only at its front.
+        let has_left =
+            |id: &&WindowEntry| first == 0 && now.saturating_ms_since(id.stored_at) > MESSAGE_ID_WINDOW_MS;
+        self.write_ids(manifest, ids.iter().skip_while(has_left))
     }
 
     /// Creates the next file, has `write` fill and sync it, and opens it as a run.

@@ -154,6 +154,19 @@ fn the_scrub_of_a_snapshot_reports_a_damaged_file_that_the_checkpoint_shares() {
 }
 
 #[test]
+fn a_damaged_ids_file_is_not_merged() {
+    let mut node = Node::with_files(Log::default());
+    node.damage("ids-", 0);
+    let fails = |_| {
+        node.send(1);
+        let snapshot = node.replica.state.snapshot();
+        snapshot.and_then(|(_, mut stream)| io::copy(&mut stream, &mut io::sink())).is_err()
+    };
+    assert!((0..8).any(fails));
+    assert!(node.replica.state.damage().is_some_and(|damage| damage.contains("ids-")));
+}
+
+#[test]
 fn ids_are_given_up_only_by_a_sole_replica_that_cannot_rebuild_them() {
     // The snapshot names ids file 0, but not file 1.
     for case in [(true, true, 0), (false, true, 0), (true, false, 0), (true, true, 1)] {

@@ -127,6 +127,26 @@ fn snapshots_of_a_growing_log_write_less_than_a_fiftieth_of_it() {
 }
 
 #[test]
+fn frequent_snapshots_name_few_files_and_keep_every_id_of_the_window() {
+    let mut node = Node::new();
+    // The first 20 rounds leave the window.
+    for _ in 0..60 {
+        node.replica.now = node.replica.now.saturating_add_ms(15_000);
+        node.send(3);
+        node.kept.clear();
+        node.snapshot();
+        node.tell_kept(&node.replica.state);
+        assert!(node.shared().len() < 3 * 8, "{:?}", node.shared());
+    }
+    let digest = node.replica.state.state_digest();
+    node.replica.state.close().expect("closed");
+    let state = node.reopened();
+    state.recover(&node.replica.log).expect("recovered");
+    assert!(state.applied().is_some() && !state.opened_damaged());
+    assert_eq!(state.state_digest(), digest);
+}
+
+#[test]
 fn a_state_is_made_again_from_the_files_a_snapshot_names() {
     let mut node = Node::new();
     node.send(300);
