@@ -348,6 +348,11 @@ impl BrokerState {
         Arc::clone(&self.applied.read().kept)
     }
 
+    /// Whether this replica has yet to move or compact messages as the log has decided.
+    pub fn has_pending_seals(&self) -> bool {
+        !self.applied.read().keeping.pending_seals.is_empty()
+    }
+
     /// How far the log is durable on this replica.
     pub(crate) fn flushed(&self) -> LogIndex {
         self.durability.lock().flushed

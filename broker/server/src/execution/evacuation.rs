@@ -34,7 +34,7 @@ use ledgermq_state::{
 
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::records::{copy_on_full_disk, letter_at, message_bytes, read_record};
-use super::sealing::{kept_room_bytes, read_log};
+use super::sealing::{kept_room_bytes, read_log, seal};
 
 /// Of one queue in one pass.
 const LETTERS_MAX: u64 = 16_384;
@@ -213,10 +213,7 @@ impl Evacuation {
     /// Returns the expiry of the offsets that the dead letters have left.
     pub(super) async fn carry_out(self, hosted: &Arc<HostedGroup>) -> Result<Vec<ExpireMessages>, Ended> {
         for seals in self.seals {
-            match hosted.propose_on_full_disk(Command::SealQueues(seals).encode(hosted.now())).await? {
-                Answer::Sealed(_) => {}
-                other => return Err(unexpected("SealQueues", &other)),
-            }
+            seal(hosted, seals).await?;
         }
         let mut plans = Vec::new();
         for letters in self.letters {

@@ -33,8 +33,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::auto_creation::expire_idle_groups;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use super::relocation::keep_relocating;
-use super::sealing::{keep_sealing, planning};
-use super::size_limit::{self, SizePlan};
+use super::sealing::{keep_sealing, planning, seal};
+use super::size_limit::{self, Postponement, SizePlan};
 use crate::defects::{self, Defect};
 
 /// Carried in one look, so that carrying never takes more of the disk than clients do.
@@ -85,7 +85,7 @@ pub async fn keep_retention(hosted: Weak<HostedGroup>) {
 async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
     let mut ticks = tokio::time::interval(every.min(FULL_DISK_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut sizes = QueueSizes::default();
+    let (mut sizes, mut postponement) = (QueueSizes::default(), Postponement::default());
     let (mut next_look, mut next_sweep) = (Instant::now(), Instant::now());
     loop {
         let now = ticks.tick().await;
@@ -94,11 +94,15 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
             hosted.opened_batches.sweep();
             next_sweep = now + SWEEP_INTERVAL;
         }
-        if !hosted.leads() || (now < next_look && hosted.has_room_for_messages()) {
+        if !hosted.leads() {
+            postponement = Postponement::default();
+            continue;
+        }
+        if now < next_look && hosted.has_room_for_messages() {
             continue;
         }
         next_look = now + every;
-        if let Err(ended) = look_once(&hosted, &mut sizes).await {
+        if let Err(ended) = look_once(&hosted, &mut sizes, &mut postponement).await {
             tracing::debug!(group = %hosted.name(), ?ended, "a retention pass failed; will retry");
         }
         if let Err(ended) = expire_idle_groups(&hosted).await {
@@ -107,7 +111,11 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
     }
 }
 
-async fn look_once(hosted: &Arc<HostedGroup>, sizes: &mut QueueSizes) -> Result<(), Ended> {
+async fn look_once(
+    hosted: &Arc<HostedGroup>,
+    sizes: &mut QueueSizes,
+    postponement: &mut Postponement,
+) -> Result<(), Ended> {
     let settings = hosted.settings.retention;
     let now = hosted.now();
     let mut measured = std::mem::take(sizes);
@@ -120,7 +128,11 @@ async fn look_once(hosted: &Arc<HostedGroup>, sizes: &mut QueueSizes) -> Result<
     (plans, *sizes) = look_at(hosted, plan).await?;
     expire(hosted, plans).await?;
     carry_and_release(hosted, None).await?;
-    let SizePlan { evacuation, expiry, log_bytes_max } = size_limit::plan(hosted).await?;
+    let SizePlan { compaction, evacuation, expiry, log_bytes_max } =
+        size_limit::plan(hosted, postponement).await?;
+    if let Some(seals) = compaction {
+        seal(hosted, seals).await?;
+    }
     expire(hosted, expiry).await?;
     expire(hosted, evacuation.carry_out(hosted).await?).await?;
     if log_bytes_max.is_some() {

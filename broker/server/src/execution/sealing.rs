@@ -16,8 +16,8 @@ use ledgermq_common::{PhysicalOffset, QueueId, features};
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::StateMachine as _;
 use ledgermq_state::{
-    Answer, Command, Planning, RelocationError, RelocationLimits, SealError, SealLimits, SealStep, Sealer,
-    TopicId,
+    Answer, Command, Planning, RelocationError, RelocationLimits, SealError, SealLimits, SealQueues,
+    SealStep, Sealer, TopicId,
 };
 use tokio::time::sleep;
 
@@ -104,6 +104,10 @@ async fn propose(group: &Weak<HostedGroup>, round: u64) -> Result<(), Ended> {
         planner.state.seal_plan(planning, &|at, bytes| read_log(&planner, at, bytes))
     };
     let Some(seals) = hosted.beside.run(plan).await? else { return Ok(()) };
+    seal(&hosted, seals).await
+}
+
+pub(super) async fn seal(hosted: &HostedGroup, seals: SealQueues) -> Result<(), Ended> {
     match hosted.propose_on_full_disk(Command::SealQueues(seals).encode(hosted.now())).await? {
         Answer::Sealed(_) => Ok(()),
         other => Err(unexpected("SealQueues", &other)),

@@ -13,21 +13,29 @@
 //! |---|---|
 //! | are nearly full | Snapshots and the index files that they reference count too. |
 //! | are full | Expiry goes on to the leader's next snapshot, however far it is. |
+//!
+//! Superseded values count as live until this replica has compacted them. So before anything expires, compacted
+//! queues lose their heads, and the leader catches up with its seals: see [`Postponement`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ledgermq_common::{PhysicalOffset, features};
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::Retention;
-use ledgermq_state::ExpireMessages;
+use ledgermq_state::{ExpireMessages, SealQueues};
+use tokio::time::Instant;
 
 use super::evacuation::{self, Evacuation};
 use super::hosted_group::HostedGroup;
+use super::sealing::planning;
 
 const GAPS: u64 = 8;
 const EVACUATION_GAPS: u64 = 2;
 /// Other files never make messages expire within this part of the limit from the end of the log.
 const RETAINED_PART_MIN: u64 = 4;
+/// The limit must also hold where sealing fails, or never catches up.
+const POSTPONEMENT_MAX: Duration = Duration::from_secs(60);
 
 /// Removing a snapshot joins two gaps, so a limit needs twice [`GAPS`] of them.
 pub fn snapshots_kept_max(limit: u64) -> usize {
@@ -37,6 +45,7 @@ pub fn snapshots_kept_max(limit: u64) -> usize {
 /// What takes a group back within the limit.
 #[derive(Default)]
 pub(super) struct SizePlan {
+    pub(super) compaction: Option<SealQueues>,
     pub(super) evacuation: Evacuation,
     pub(super) expiry: Vec<ExpireMessages>,
     /// If the log is to be shortened, the length that may stay.
@@ -52,12 +61,33 @@ struct Cut {
     cleared: u64,
 }
 
-pub(super) async fn plan(hosted: &Arc<HostedGroup>) -> Result<SizePlan, NotExecuted> {
+/// Since when expiry has waited for seals to be carried out.
+#[derive(Default)]
+pub(super) struct Postponement(Option<Instant>);
+
+impl Postponement {
+    fn lasts(&mut self, has_reason: bool) -> bool {
+        self.0 = has_reason.then(|| self.0.unwrap_or_else(Instant::now));
+        self.0.is_some_and(|since| since.elapsed() < POSTPONEMENT_MAX)
+    }
+}
+
+pub(super) async fn plan(
+    hosted: &Arc<HostedGroup>,
+    postponement: &mut Postponement,
+) -> Result<SizePlan, NotExecuted> {
     if hosted.settings.retention.log_bytes_max == 0 {
         return Ok(SizePlan::default());
     }
     let (snapshot_bytes, planner) = (bytes_beside_segments(hosted).await?, Arc::clone(hosted));
-    hosted.beside.run(move || plan_beside(&planner, snapshot_bytes)).await
+    // A seal may be completed or added while the plan is made.
+    let was_sealing = hosted.state.has_pending_seals();
+    let mut plan = hosted.beside.run(move || plan_beside(&planner, snapshot_bytes)).await?;
+    let is_sealing = was_sealing || plan.compaction.is_some() || hosted.state.has_pending_seals();
+    if postponement.lasts(is_sealing && !plan.expiry.is_empty()) && hosted.has_room_for_messages() {
+        plan.expiry.clear();
+    }
+    Ok(plan)
 }
 
 fn plan_beside(hosted: &HostedGroup, snapshot_bytes: u64) -> SizePlan {
@@ -106,7 +136,9 @@ fn plan_beside(hosted: &HostedGroup, snapshot_bytes: u64) -> SizePlan {
     let spared_from = if deleting.cleared == 0 { end.saturating_sub(limit) } else { deleting.cleared };
     expiry.extend(state.kept_expiry_plan(settings.retention_ms, kept_bytes_max, PhysicalOffset(spared_from)));
     let log_bytes_max = (cleared > released).then(|| end.saturating_sub(cleared));
-    SizePlan { evacuation: evacuation.unwrap_or_default(), expiry, log_bytes_max }
+    let may_compact = !expiry.is_empty() && state.feature_level() >= features::KEPT_FILES;
+    let compaction = may_compact.then(|| state.urgent_compaction(planning(hosted), gap / 2)).flatten();
+    SizePlan { compaction, evacuation: evacuation.unwrap_or_default(), expiry, log_bytes_max }
 }
 
 /// Extends a cut to the leader's next snapshot if the disk is full.
@@ -168,6 +200,16 @@ mod tests {
         assert_eq!(bounds(1500, 1600, 250, 100), (400, 600));
         assert_eq!(bounds(1550, 1600, 9000, 100), (1100, 1150), "the newest messages stay");
         assert_eq!(bounds(1500, u64::MAX, 0, 100), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_postponement_ends_in_time_and_begins_anew_only_after_its_reason_has_gone() {
+        let mut postponement = Postponement::default();
+        assert!(postponement.lasts(true));
+        tokio::time::advance(POSTPONEMENT_MAX).await;
+        assert!(!postponement.lasts(true) && !postponement.lasts(true));
+        assert!(!postponement.lasts(false));
+        assert!(postponement.lasts(true));
     }
 
     #[test]

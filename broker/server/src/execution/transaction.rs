@@ -14,12 +14,12 @@
 
 use std::sync::Arc;
 
+use ledgermq_common::TopicName;
 use ledgermq_common::message::Message;
 use ledgermq_common::remoting_fields::{
     CHECK_IMMUNITY_S, CHECK_TIMES, PRODUCER_GROUP, set_system_property, system_property,
 };
 use ledgermq_common::transaction_id::TransactionId;
-use ledgermq_common::{PhysicalOffset, TopicName};
 use ledgermq_edge::request::transactions::{self as asked, ProducerHash};
 use ledgermq_edge::request::wire::protobuf::write_shown;
 use ledgermq_edge::request::{

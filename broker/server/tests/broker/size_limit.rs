@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::disk_use::{SEGMENT_BYTES, segments};
-use crate::incomplete_copies::admin;
+use crate::incomplete_copies::{admin, log_of};
 use crate::kafka;
 use crate::kept_files::{self, append, await_deletion, configure, read};
 use crate::lite::lite;
@@ -198,6 +198,31 @@ fn a_dead_letter_before_a_log_that_is_mostly_retained_displaces_nothing() {
     assert_eq!(bed.letters().len(), 1);
     let state = bed.node().hosted().state().clone();
     assert_eq!(state.stable_ranges(state.topic("orders").unwrap().id).unwrap()[0].start, 0);
+}
+
+#[test]
+fn the_superseded_values_in_the_head_of_a_table_displace_nothing() {
+    let bed = Bed::start(4);
+    bed.send("table", "before");
+    configure(bed.node(), "table", json!({ "cleanup.policy": "compact" }));
+    bed.fill("table", 200);
+    bed.await_limit();
+    assert_eq!(read(bed.node(), "ledger"), ["before"]);
+}
+
+#[test]
+fn superseded_values_displace_nothing_while_their_compaction_is_behind() {
+    let bed = Bed::start(5);
+    bed.send("table", "before");
+    configure(bed.node(), "table", json!({ "cleanup.policy": "compact" }));
+    // No kept file can be written.
+    let obstacle = log_of(bed.node()).join("kept/next.tmp");
+    std::fs::create_dir_all(&obstacle).unwrap();
+    bed.fill("table", 164);
+    assert_eq!(read(bed.node(), "ledger"), ["before"]);
+    std::fs::remove_dir(obstacle).unwrap();
+    bed.await_limit();
+    assert_eq!(read(bed.node(), "ledger"), ["before"]);
 }
 
 #[test]

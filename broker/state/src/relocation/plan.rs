@@ -159,6 +159,25 @@ impl BrokerState {
         (!seals.is_empty()).then(|| SealQueues { seals: seals.into_iter().take(SEALS_MAX).collect() })
     }
 
+    /// Compacts the heads too, as an alternative to deleting other messages. `None` if that covers less than
+    /// `bytes_min`.
+    pub fn urgent_compaction(&self, planning: Planning, bytes_min: u64) -> Option<SealQueues> {
+        let planning = Planning { heads_from: self.log_end(), is_short: true, ..planning };
+        let (mut seals, mut bytes) = (Vec::new(), 0u64);
+        let (topics, _) = self.planned_topics(planning.default_retention_ms, false);
+        for topic in topics.iter().filter(|topic| topic.is_plain && topic.is_lasting) {
+            for (queue, _) in self.queues_with_messages(topic.id) {
+                let Some(status) = self.queue_status(topic.id, queue) else { continue };
+                let Some(seal) = self.due_seal(&status, planning) else { continue };
+                let uncompacted = status.seal.clean_end.max(status.bounds.start)..seal.clean_end;
+                bytes = bytes.saturating_add(self.estimate_bytes(&status, uncompacted));
+                seals.push(((topic.id, queue), seal));
+            }
+        }
+        seals.truncate(SEALS_MAX);
+        (bytes >= bytes_min.max(1)).then_some(SealQueues { seals })
+    }
+
     fn due_seal(&self, status: &QueueStatus, planning: Planning) -> Option<Seal> {
         let QueueStatus { bounds, relocation, seal, kept, .. } = status;
         if !status.config.is_compacted() || status.is_sealing() {
