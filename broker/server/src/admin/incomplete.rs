@@ -29,12 +29,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
 /// Resolves with the reason once the leader has removed this replica so that it can be replaced.
 pub async fn needs_replacement(node: &Arc<Node>, hosted: &HostedGroup) -> String {
-    let (mut transfers, mut replacements) = (Backoff::default(), Backoff::default());
+    let (mut transfers, mut replacements, mut warnings) = <(Backoff, Backoff, Backoff)>::default();
     loop {
         sleep(CHECK_EVERY).await;
         if hosted.group().check_complete().is_ok() {
             node.set_incomplete(hosted.name(), None);
-            (transfers, replacements) = Default::default();
+            (transfers, replacements, warnings) = Default::default();
             continue;
         }
         let replicas = status::members(node, hosted.id()).await;
@@ -49,7 +49,17 @@ pub async fn needs_replacement(node: &Arc<Node>, hosted: &HostedGroup) -> String
             if transfers.is_due() {
                 transfer_leadership(node, hosted, &replicas).await;
             }
-        } else if can_be_spared(node, hosted, &replicas) && replacements.is_due() {
+        } else if !can_be_spared(node, hosted, &replicas) {
+            if !has_room_for_second_log(hosted) && warnings.is_due() {
+                tracing::warn!(
+                    group = %hosted.name(),
+                    needed_bytes = second_log_bytes(hosted),
+                    room_bytes = hosted.group().status().room_bytes,
+                    "the disk has no room for a second log, so this replica cannot repair itself; free space, or \
+                     check that the other members are healthy and restart this node with an empty data directory"
+                );
+            }
+        } else if replacements.is_due() {
             match timeout(STEP_WITHIN * 2, leave(node, hosted)).await {
                 Ok(Ok(())) => return reason.to_string(),
                 Ok(Err(error)) => {
@@ -103,18 +113,26 @@ async fn transfer_leadership(node: &Node, hosted: &HostedGroup, replicas: &[Repl
     }
 }
 
-fn can_be_spared(node: &Node, hosted: &HostedGroup, replicas: &[Replica]) -> bool {
-    let (own, status) = (node.id().get(), hosted.group().status());
-    let log_bytes = status.physical_end.get().saturating_sub(status.physical_start.get());
+fn second_log_bytes(hosted: &HostedGroup) -> u64 {
+    let status = hosted.group().status();
     // Kept files arrive inside a snapshot, and are then written out.
-    let log_bytes = log_bytes + 2 * hosted.state().kept_files().disk_bytes();
+    status.physical_end.get().saturating_sub(status.physical_start.get())
+        + 2 * hosted.state().kept_files().disk_bytes()
+}
+
+fn has_room_for_second_log(hosted: &HostedGroup) -> bool {
+    hosted.group().status().room_bytes > second_log_bytes(hosted)
+}
+
+fn can_be_spared(node: &Node, hosted: &HostedGroup, replicas: &[Replica]) -> bool {
+    let own = node.id().get();
     // An older release does not check a copy, so its response to the probe would prove nothing.
     let leader = leader(hosted, replicas).filter(|l| l.knows_feature_level >= features::CHECKED_COPIES.get());
     let Some(leader) = leader.filter(|leader| leader.node != own) else { return false };
     let votes = |replica: &Replica| replica.is_voter && leader.voters.contains(&replica.node);
     let others: Vec<_> = replicas.iter().filter(|replica| replica.node != own).collect();
     !leader.voters.contains(&own)
-        || (status.room_bytes > log_bytes && others.len() >= 2 && others.into_iter().all(votes))
+        || (has_room_for_second_log(hosted) && others.len() >= 2 && others.into_iter().all(votes))
 }
 
 /// Has the leader remove this replica, provided that the leader can send a complete copy.
