@@ -123,6 +123,10 @@ fn start(
         // Node 3 is in every group, so that it can be the survivor of a recovery.
         plan.members = (1..).zip([[1, 2, 3], [2, 3, 4], [1, 3, 4], [2, 3, 4]].map(Vec::from)).collect();
     }
+    if features.contains(&Feature::RemoveGroup) {
+        // The groups of late readers are deleted, and an HTTP consumer cannot say that it leaves.
+        plan.broker_settings.push("topics.subscription_lapse_ms=15000".to_owned());
+    }
     if features.contains(&Feature::Zones) {
         plan.use_zones();
     }

@@ -188,9 +188,12 @@ impl Site {
         let (shell, mut attempts) = (self.shell.clone(), 0);
         self.until("a command to succeed", async |site| {
             attempts += 1;
-            site.supervised(shell.run(&arguments)).await?
+            match site.supervised(shell.run(&arguments)).await? {
+                Err(error) if !is_backup_overtaken(&error) => Err(error),
+                outcome => Ok(outcome),
+            }
         })
-        .await?;
+        .await??;
         self.commands_retried += u64::from(attempts > 1);
         Ok(())
     }
@@ -324,4 +327,9 @@ impl Site {
 fn last_line(log: &Path) -> String {
     let log = std::fs::read(log).unwrap_or_default();
     String::from_utf8_lossy(&log).lines().last().unwrap_or_default().to_owned()
+}
+
+/// Retention has released log that the backup needs, so no retry into its directory can succeed.
+pub fn is_backup_overtaken(error: &anyhow::Error) -> bool {
+    format!("{error:#}").contains("start a new one in an empty directory")
 }

@@ -29,7 +29,7 @@ use super::features::{self, Feature};
 use super::readers::lease_groups;
 use crate::operate::files;
 use crate::operate::plan::Interruption;
-use crate::operate::site::{Site, administrator, group_name};
+use crate::operate::site::{Site, administrator, group_name, is_backup_overtaken};
 
 /// How long a temporary condition lasts.
 const HOLD: Duration = Duration::from_millis(2_500);
@@ -40,6 +40,8 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 const RETRY_WINDOW: Duration = Duration::from_secs(15);
 /// What a restore from the archive may lose.
 const ARCHIVE_LOSS: Duration = Duration::from_secs(15);
+/// In one run. The ballast fills fewer segments than this.
+const OVERTAKEN_BACKUPS_MAX: u32 = 10;
 
 /// Returns the steps with their earliest times. Each step feature occurs once in every started minute.
 pub fn schedule(context: &Context, duration: Duration) -> Vec<(Duration, Feature)> {
@@ -86,6 +88,8 @@ pub struct Operator {
     last_group: u32,
     /// Counts the restores and recoveries. Each needs a new backup directory.
     history: u32,
+    /// So does each backup that retention has overtaken.
+    overtaken_backups: u32,
     /// Each needs a new archive.
     restores: u32,
     settings: Settings,
@@ -108,6 +112,7 @@ impl Operator {
             is_spread,
             last_group,
             history: 0,
+            overtaken_backups: 0,
             restores: 0,
             settings,
             ballast: None,
@@ -248,6 +253,11 @@ impl Operator {
             other => bail!("{other} is not a step"),
         }
         self.context.exercised.lock().insert(feature);
+        if feature == Feature::Recover && self.context.has(Feature::SmallDisks) {
+            // The old member has no room for the new log beside the one that it sets aside.
+            self.wait(2 * HOLD).await?;
+            self.delete_logs_set_aside()?;
+        }
         self.site.wait_healthy().await?;
         if self.history > history {
             self.delete_logs_set_aside()?;
@@ -445,22 +455,39 @@ impl Operator {
     }
 
     /// Returns the directory.
+    /// Returns the directory. The ballast can replace the whole log within seconds.
     async fn back_up(&mut self) -> anyhow::Result<String> {
-        let backup = self.site.cluster.dir().join(format!("backup-{}", self.history)).display().to_string();
-        self.interruptible(&["backup", "--to", &backup]).await?;
-        Ok(backup)
+        loop {
+            let name = format!("backup-{}-{}", self.history, self.overtaken_backups);
+            let backup = self.site.cluster.dir().join(name).display().to_string();
+            match self.interruptible(&["backup", "--to", &backup]).await {
+                Err(error)
+                    if is_backup_overtaken(&error) && self.overtaken_backups < OVERTAKEN_BACKUPS_MAX =>
+                {
+                    self.overtaken_backups += 1;
+                    self.site.wait_healthy().await?;
+                }
+                outcome => return outcome.map(|()| backup),
+            }
+        }
     }
 
     async fn restore(&mut self) -> anyhow::Result<()> {
-        let began = self.context.now();
-        let backup = self.back_up().await?;
-        self.wait(HOLD).await?;
-        let (until, mut command) = (SystemClock.now().to_string(), vec!["restore", "--from", &backup]);
-        if self.context.uses(Feature::PointInTime) {
+        let (began, backup, until) = loop {
+            let began = self.context.now();
+            let backup = self.back_up().await?;
+            self.wait(HOLD).await?;
+            if !self.context.uses(Feature::PointInTime) {
+                break (began, backup, None);
+            }
+            let until = SystemClock.now().to_string();
             self.wait(HOLD / 2).await?;
-            self.back_up().await?;
-            command.extend(["--until", &until]);
-        }
+            if self.back_up().await? == backup {
+                break (began, backup, Some(until));
+            }
+        };
+        let mut command = vec!["restore", "--from", &backup];
+        command.extend(until.iter().flat_map(|until| ["--until", until]));
         self.kill(&self.site.nodes(), true)?;
         self.begin_restored_history(&command, began).await
     }

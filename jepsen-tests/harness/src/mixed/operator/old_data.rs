@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures_util::future::OptionFuture;
 use ledgermq_checkers::accounts::{Accounts, Fault};
 use ledgermq_cluster::Member::Broker;
 use tokio::task::JoinSet;
@@ -86,6 +87,10 @@ impl Operator {
             return Ok(false);
         }
         self.site.expect_repair(node);
+        // A replica without its kept files releases no segment, and a small disk has no room for its repair.
+        let has_small_disk = self.context.has(Feature::SmallDisks);
+        let pause = self.ballast.as_ref().filter(|_| has_small_disk).map(Ballast::pause);
+        let _pause = OptionFuture::from(pause).await;
         if self.dice.below(2) == 0 {
             self.context.log("", format!("a bit flips in each kept file of node {node}"));
             for path in kept_files {
@@ -106,6 +111,11 @@ impl Operator {
         self.site.end_step();
         self.delete_logs_set_aside()?;
         self.offer_leadership(group, node).await;
+        if has_small_disk {
+            self.wait(4 * CHECK_EVERY).await?;
+            self.kill(&[node], true)?;
+            self.start(&[node])?;
+        }
         Ok(true)
     }
 
@@ -115,13 +125,14 @@ impl Operator {
         self.context.log("", format!("node {node} is to lead group {group}: {outcome:?}"));
     }
 
-    /// The manual allows that once the group is healthy, and a small disk needs it.
+    /// The manual allows that, and a small disk needs it.
     pub(super) fn delete_logs_set_aside(&self) -> anyhow::Result<()> {
         for node in self.site.nodes() {
             let groups = self.site.cluster.data_dir(Broker(node)).join("groups");
             for path in files::list(&groups)?.iter().flat_map(|group| files::list(group).unwrap_or_default())
             {
-                if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log.damaged")) {
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                if name.starts_with("log.damaged") || name.starts_with("log.diverged") {
                     std::fs::remove_dir_all(&path)?;
                 }
             }
