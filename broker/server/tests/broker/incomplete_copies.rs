@@ -62,6 +62,8 @@ fn purge_and_retain(cluster: &Cluster, runtime: &Runtime) {
         client.send(message("kept", "first", "body")).await;
         let request = DeleteTopicRequest { name: "bulk".to_owned() };
         admin(leader).await.delete_topic(request).await.expect("deleted");
+        // Sends that find the topic missing take turns.
+        client.send(message("margin", "first", "body")).await;
         let mut senders = tokio::task::JoinSet::new();
         for sender in 0..16 {
             // Concurrent sends of one connection would share log entries.
