@@ -257,7 +257,7 @@ impl Consumer {
             });
             begins += NEXT_GROUP_AFTER.min(share);
         }
-        let (mut nothing, mut failed, mut outage) = (None, None, None);
+        let (mut answered, mut failed, mut outage, mut is_overtaken) = (None, None, None, false);
         while let Some((group, answer)) = polls.next().await {
             if Some(group) == groups.first() {
                 named_has_nothing.cancel();
@@ -275,7 +275,7 @@ impl Consumer {
                 Ok(GroupResponse::Receive(received))
                     if received.messages.is_empty() && Instant::now() + AT_THE_END >= poll_until =>
                 {
-                    nothing = Some(Ok(GroupResponse::Receive(received)));
+                    answered = Some(Ok(GroupResponse::Receive(received)));
                 }
                 Err(error) if on_outage == OnOutage::Error && self.may_have_topic(group, request) => {
                     outage = Some(Err(error));
@@ -285,12 +285,19 @@ impl Consumer {
                     return Ok(answer);
                 }
                 Ok(answer) => {
-                    let preferred = named_has_nothing.run_until_cancelled(asked.slow_look(&mut polls)).await;
-                    return Ok(preferred.flatten().unwrap_or(answer));
+                    (outage, answered, is_overtaken) = (None, Some(Ok(answer)), true);
+                    break;
                 }
             }
         }
-        outage.or(nothing).or(failed).unwrap_or(Err(CallFailed::TopologyUnknown))
+        if is_overtaken {
+            // Boxed, so that other polls do not carry the room for it.
+            let look = Box::pin(named_has_nothing.run_until_cancelled(asked.slow_look(&mut polls)));
+            if let Some(preferred) = look.await.flatten() {
+                return Ok(preferred);
+            }
+        }
+        outage.or(answered).or(failed).unwrap_or(Err(CallFailed::TopologyUnknown))
     }
 
     fn may_have_topic(&self, group: &GroupName, request: &GroupRequest) -> bool {
