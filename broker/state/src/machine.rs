@@ -139,6 +139,7 @@ pub struct BrokerState {
     feature_level: AtomicU32,
     reservations: Reservations,
     heard: Heard,
+    pub(super) size_cache: crate::relocation::SizeCache,
     observer: Arc<dyn ApplyObserver>,
     pub(super) files: Mutex<Option<CheckpointFiles>>,
     /// The files that snapshots name, once Raft has said where the snapshots are.
@@ -203,6 +204,7 @@ impl BrokerState {
             applied: RwLock::new(applied),
             reservations: Reservations::default(),
             heard: Heard::default(),
+            size_cache: Default::default(),
             observer,
             damage: files.as_ref().map(|files| Arc::clone(&files.damage)).unwrap_or_default(),
             is_sole_replica: AtomicBool::new(false),

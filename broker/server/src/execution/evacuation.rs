@@ -114,7 +114,7 @@ fn plan_up_to(
             }
             (Mobility::References, Some(below)) => {
                 plan.sealed_bytes +=
-                    below.bytes + referenced_bytes(hosted, &occupant, unread.start..below.end);
+                    below.bytes + referenced_bytes(hosted, &occupant, unread.start..below.end, live_max);
                 ends.push((topic, queue, below.end));
             }
             (Mobility::Sealable | Mobility::DeadLetters(_), Some(below)) => {
@@ -123,7 +123,7 @@ fn plan_up_to(
             }
         }
         if matches!(mobility, Mobility::References | Mobility::DeadLetters(_)) {
-            live += referenced_bytes(hosted, &occupant, unread);
+            live += referenced_bytes(hosted, &occupant, unread, live_max);
         }
     }
     if live + plan.copied_bytes > live_max {
@@ -154,8 +154,10 @@ fn has_reference(hosted: &HostedGroup, of: &Occupant, end: u64) -> bool {
     entries.flatten().any(|entry| !matches!(letter_at(hosted, entry), Ok(None)))
 }
 
-fn referenced_bytes(hosted: &HostedGroup, of: &Occupant, offsets: Range<u64>) -> u64 {
-    hosted.state.referenced_bytes(of.topic, of.queue, offsets, &|at, bytes| read_log(hosted, at, bytes))
+fn referenced_bytes(hosted: &HostedGroup, of: &Occupant, offsets: Range<u64>, bytes_max: u64) -> u64 {
+    hosted
+        .state
+        .referenced_bytes((of.topic, of.queue), offsets, bytes_max, &|at, bytes| read_log(hosted, at, bytes))
 }
 
 /// Ends before the first one that cannot be read.

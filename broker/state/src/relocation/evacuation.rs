@@ -6,10 +6,9 @@ use std::ops::Range;
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, RETRY_TOPIC_PREFIX};
 use ledgermq_common::{PhysicalOffset, QueueId, features};
 
-use super::plan::{Pinning, QueueStatus, SAMPLES, SEALS_MAX};
-use super::{ReadLog, RelocationLimits, Step};
+use super::plan::{Pinning, QueueStatus, SEALS_MAX};
+use super::sizes::Size;
 use crate::command::{Seal, SealQueues};
-use crate::kept::item::ItemContent;
 use crate::kept::section::INDEX_BYTES_PER_RECORD;
 use crate::machine::BrokerState;
 use crate::names::{ConsumerGroupId, MessageType, TopicId};
@@ -62,7 +61,9 @@ impl BrokerState {
         for topic in self.topics_with_messages() {
             let Some(mobility) = self.mobility(topic) else { continue };
             for (queue, _) in self.queues_with_messages(topic) {
-                let Some(occupant) = self.occupant(topic, queue, mobility, cut(mobility), horizon) else {
+                let Some(occupant) =
+                    self.occupant((topic, queue), mobility, cut(mobility), horizon, bytes_max - total)
+                else {
                     continue;
                 };
                 total += occupant.bytes;
@@ -93,52 +94,31 @@ impl BrokerState {
 
     fn occupant(
         &self,
-        topic: TopicId,
-        queue: QueueId,
+        (topic, queue): (TopicId, QueueId),
         mobility: Mobility,
         cut: PhysicalOffset,
         horizon: PhysicalOffset,
+        bytes_max: u64,
     ) -> Option<Occupant> {
         let status = self.queue_status(topic, queue)?;
-        let QueuePart { end, bytes } = self.part_below(&status, horizon)?;
-        let (logged, below_cut) = (status.own_start()..end, self.part_below(&status, cut));
+        let QueuePart { end, bytes } = self.part_below(&status, horizon, bytes_max)?;
+        let (logged, below_cut) = (status.own_start()..end, self.part_below(&status, cut, bytes_max));
         Some(Occupant { topic, queue, mobility, logged, bytes, below_cut })
     }
 
-    /// `None` if the queue needs nothing of the log below that place.
-    pub(super) fn part_below(&self, status: &QueueStatus, place: PhysicalOffset) -> Option<QueuePart> {
-        let (_, first) = self.first_spans(status.topic, status.queue).next()?;
-        let (start, per_record) = (status.own_start(), u64::from(first.position() + first.count));
-        let Pinning { has_lane, end } = self.pinning(status, place);
-        (has_lane || end > start).then(|| {
-            let end = end.max(start);
-            let index_bytes = (end - start) / per_record * INDEX_BYTES_PER_RECORD;
-            QueuePart { end, bytes: self.cost(status, place) + index_bytes }
-        })
-    }
-
-    /// Estimates the bytes of the messages that the dead letters or retries at these offsets of the log refer to.
-    /// Whoever moves them reports those that cannot be read.
-    pub fn referenced_bytes(
+    /// `None` if the queue needs nothing of the log below that place. The count may stop beyond `bytes_max`.
+    pub(super) fn part_below(
         &self,
-        topic: TopicId,
-        queue: QueueId,
-        offsets: Range<u64>,
-        log: ReadLog<'_>,
-    ) -> u64 {
-        let step =
-            Step { state: self, topic, queue, limits: RelocationLimits { command_bytes: 0, keys: 0 }, log };
-        let length = offsets.end.saturating_sub(offsets.start);
-        let samples = length.min(SAMPLES);
-        let of_sample = |number: u64| {
-            let span =
-                self.first_span(topic, queue, offsets.start + length * number / samples..offsets.end)?;
-            let ItemContent::Reference { message, .. } = step.item(&[span]).ok()?.content else {
-                return None;
-            };
-            Some((message.len() as u64).saturating_mul(length) / samples)
-        };
-        (0..samples).filter_map(of_sample).fold(0, u64::saturating_add)
+        status: &QueueStatus,
+        place: PhysicalOffset,
+        bytes_max: u64,
+    ) -> Option<QueuePart> {
+        self.first_spans(status.topic, status.queue).next()?;
+        let (start, Pinning { has_lane, end }) = (status.own_start(), self.pinning(status, place));
+        (has_lane || end > start).then(|| {
+            let Size { bytes, records } = self.cost(status, place, bytes_max);
+            QueuePart { end: end.max(start), bytes: bytes + records * INDEX_BYTES_PER_RECORD }
+        })
     }
 
     /// Seals each queue up to its offset, unless it is sealed that far.

@@ -6,6 +6,7 @@
 //! | [`pins`] | on the leader, from feature level 5 on: what leaves the oldest segments |
 //! | [`waiting_retries`] | on the leader, from feature level 5 on: which retries are stored again |
 //! | [`evacuation`] | on the leader, at the size limit: what the oldest segments hold, and what of it can move |
+//! | [`sizes`] | on the leader: the bytes of a range of offsets |
 //! | this one, [`filter`] | reading a queue in chunks, whole or compacted |
 //! | [`jobs`], [`sealer`] | on every replica: the chunks become kept files |
 //! | [`relocator`] | at feature level 3, on the leader: the chunks become log entries |
@@ -17,6 +18,7 @@ mod pins;
 mod plan;
 mod relocator;
 mod sealer;
+mod sizes;
 mod waiting_retries;
 
 use std::ops::Range;
@@ -37,6 +39,7 @@ pub use evacuation::{Mobility, Occupant, QueuePart};
 pub use plan::Planning;
 pub use relocator::{RelocationStep, Relocator};
 pub use sealer::{SealError, SealLimits, SealStep, Sealer};
+pub(crate) use sizes::SizeCache;
 
 /// Spans that one step examines. A record that compaction packs has fewer.
 const STEP_SPANS: usize = 16_384;

@@ -128,13 +128,17 @@ impl BrokerState {
         let mut cut = Cut::default();
         for pin @ &Pin { topic, queue, .. } in pins.iter().take_while(|pin| pin.oldest < place) {
             let Some(status) = self.queue_status(topic, queue) else { continue };
-            let Some(part) = self.part_below(&status, place) else { continue };
-            let offsets = status.own_start()..part.end;
-            let referenced =
-                if pin.has_references { self.referenced_bytes(topic, queue, offsets, log) } else { 0 };
-            let bytes = part.bytes.saturating_add(referenced);
             let is_cheap = planning.is_short || pin.short_retention_ms.is_none();
             let weight = if is_cheap { CARRIED_PER_RELEASED_MAX } else { NEARLY_DEAD_WEIGHT };
+            let bytes_max = (weighted_max - cut.weighted_bytes).div_ceil(weight);
+            let Some(part) = self.part_below(&status, place, bytes_max) else { continue };
+            let offsets = status.own_start()..part.end;
+            let referenced = if pin.has_references {
+                self.referenced_bytes((topic, queue), offsets, bytes_max, log)
+            } else {
+                0
+            };
+            let bytes = part.bytes.saturating_add(referenced);
             cut.bytes = cut.bytes.saturating_add(bytes);
             cut.weighted_bytes = cut.weighted_bytes.saturating_add(bytes.saturating_mul(weight));
             if cut.weighted_bytes >= weighted_max || cut.bytes > planning.kept_room_bytes {

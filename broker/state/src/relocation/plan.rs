@@ -31,6 +31,7 @@ use ledgermq_common::topic_config::{
 use ledgermq_common::{PhysicalOffset, QueueId, features};
 
 use super::ReadLog;
+use super::sizes::Size;
 use crate::applied::relocation::{Passes, Relocation};
 use crate::applied::retries;
 use crate::command::{PART_BYTES, Seal, SealQueues};
@@ -45,8 +46,6 @@ use crate::retention::{CARRIED_PER_RELEASED_MAX, CARRY_OVERHEAD_BYTES};
 pub(super) const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
 /// While space is short, a queue is compacted when it has grown by this part.
 const SHORT_GROWTH_PART: u64 = 8;
-/// Offsets from which the bytes of a range are estimated.
-pub(super) const SAMPLES: u64 = 16;
 /// Of one command.
 pub(super) const SEALS_MAX: usize = 16_384;
 
@@ -137,6 +136,7 @@ fn share(bytes: u64, part: Range<u64>, whole: Range<u64>) -> u64 {
 impl BrokerState {
     /// Seals the queues whose compaction is due, and those that pin old segments.
     pub fn seal_plan(&self, planning: Planning, log: ReadLog<'_>) -> Option<SealQueues> {
+        self.trim_size_cache();
         let mut seals = BTreeMap::new();
         let compact = |status: &QueueStatus| {
             seals.extend(self.due_seal(status, planning).map(|seal| ((status.topic, status.queue), seal)));
@@ -170,7 +170,8 @@ impl BrokerState {
                 let Some(status) = self.queue_status(topic.id, queue) else { continue };
                 let Some(seal) = self.due_seal(&status, planning) else { continue };
                 let uncompacted = status.seal.clean_end.max(status.bounds.start)..seal.clean_end;
-                bytes = bytes.saturating_add(self.estimate_bytes(&status, uncompacted));
+                bytes =
+                    bytes.saturating_add(self.measure_records(topic.id, queue, uncompacted, bytes_min).bytes);
                 seals.push(((topic.id, queue), seal));
             }
         }
@@ -256,11 +257,12 @@ impl BrokerState {
         let mut released_end = movable.first().map_or(0, |(oldest, _)| segment_of(*oldest));
         let (mut chosen, mut cost) = (0, 0u64);
         for (index, (_, status)) in movable.iter().enumerate() {
-            cost = cost.saturating_add(self.cost(status, below));
+            let cost_max = (below.get() - released_end) / CARRIED_PER_RELEASED_MAX;
+            cost = cost.saturating_add(self.cost(status, below, cost_max).bytes);
             let end = movable.get(index + 1).map_or(below.get(), |(oldest, _)| segment_of(*oldest));
             if cost <= (end - released_end) / CARRIED_PER_RELEASED_MAX {
                 (chosen, cost, released_end) = (index + 1, 0, end);
-            } else if cost > (below.get() - released_end) / CARRIED_PER_RELEASED_MAX {
+            } else if cost > cost_max {
                 break;
             }
         }
@@ -360,8 +362,7 @@ impl BrokerState {
         let by_space =
             end_of(&|span| span.physical < heads_from || (is_kept(span.physical) && heads_from.get() > 0));
         let by_age = older_than(setting(&SEGMENT_MS).min(setting(&MAX_COMPACTION_LAG_MS) / 2));
-        let by_size =
-            end_of(&|span| self.estimate_bytes(status, span.end()..bounds.end) >= setting(&SEGMENT_BYTES));
+        let by_size = end_of(&|span| self.has_bytes(status, span.end()..bounds.end, setting(&SEGMENT_BYTES)));
         old_end.min(by_age.max(by_size).max(by_space))
     }
 
@@ -378,7 +379,7 @@ impl BrokerState {
         }
         let start = passes.clean_end().max(bounds.start);
         let end = self.compactable_end(status, start, planning);
-        if self.estimate_bytes(status, start..end) >= due_bytes {
+        if self.has_bytes(status, start..end, due_bytes) {
             return Some(Due::Growth);
         }
         let matured = passes.tombstones_end(planning.now, status.tombstone_retention_ms());
@@ -410,8 +411,8 @@ impl BrokerState {
         Pinning { has_lane, end: own_end.unwrap_or(0).max(late_end).min(movable_end) }
     }
 
-    /// The bytes that have to be written so that nothing of the queue remains below `below`.
-    pub(super) fn cost(&self, status: &QueueStatus, below: PhysicalOffset) -> u64 {
+    /// What has to be written so that nothing of the queue remains below `below`. It may stop beyond `bytes_max`.
+    pub(super) fn cost(&self, status: &QueueStatus, below: PhysicalOffset, bytes_max: u64) -> Size {
         let Pinning { has_lane, end } = self.pinning(status, below);
         let (lane, bytes) = (QueueKey::of_lane(status.relocation.lane), status.relocation.bytes);
         // Each span of a lane takes room in a command beside its record.
@@ -420,19 +421,12 @@ impl BrokerState {
             count()
         };
         let lane = if has_lane { status.unexpired(bytes + (spans() * PART_BYTES) as u64) } else { 0 };
-        CARRY_OVERHEAD_BYTES + lane + self.estimate_bytes(status, status.own_start()..end)
+        let own = self.measure_records(status.topic, status.queue, status.own_start()..end, bytes_max);
+        Size { bytes: CARRY_OVERHEAD_BYTES + lane + own.bytes, ..own }
     }
 
-    /// Of offsets that were never compacted.
-    fn estimate_bytes(&self, status: &QueueStatus, offsets: Range<u64>) -> u64 {
-        let length = offsets.end.saturating_sub(offsets.start);
-        let samples = length.min(SAMPLES);
-        let of_sample = |number: u64| {
-            let offset = offsets.start + length / samples * number;
-            let span = self.first_span(status.topic, status.queue, offset..u64::MAX)?;
-            let messages = u64::from(span.position() + span.count);
-            Some(u64::from(span.record_bytes).saturating_mul(length) / (messages * samples))
-        };
-        (0..samples).filter_map(of_sample).fold(0, u64::saturating_add)
+    /// Whether offsets that were never compacted have at least that many bytes.
+    fn has_bytes(&self, status: &QueueStatus, offsets: Range<u64>, bytes: u64) -> bool {
+        self.measure_records(status.topic, status.queue, offsets, bytes).bytes >= bytes
     }
 }

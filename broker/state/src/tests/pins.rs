@@ -72,6 +72,34 @@ fn a_segment_that_is_a_quarter_live_is_cleared_only_when_space_is_short_and_the_
 }
 
 #[test]
+fn one_large_message_does_not_make_the_small_ones_after_it_look_large() {
+    let mut bed = bed();
+    send_bytes(&mut bed, SEGMENT / 2);
+    for _ in 0..1_000 {
+        send_bytes(&mut bed, 1);
+    }
+    let (end, live) = (bed.replica.state.log_end(), bed.replica.state.log_end().get());
+    bed.fill_and_release(4 * live);
+    let occupants = bed.replica.state.occupants(|_| end, end, 2 * live).expect("less than twice the log");
+    assert!(occupants[0].bytes > SEGMENT / 2);
+    bed.fill_and_release(6 * live);
+    assert!(move_pins(&mut bed, |planning| Planning { is_short: true, ..planning }) > 0);
+    bed.check();
+}
+
+#[test]
+fn batches_after_a_single_record_count_as_one_record_each() {
+    let mut bed = bed();
+    bed.append(&[pair("single", "1")]);
+    for _ in 0..20 {
+        bed.append(&vec![pair("k", "1"); 200]);
+    }
+    let end = bed.replica.state.log_end();
+    let occupants = bed.replica.state.occupants(|_| end, end, u64::MAX).expect("no limit");
+    assert!((end.get() / 2..end.get() * 5 / 4).contains(&occupants[0].bytes), "{occupants:?} of {end}");
+}
+
+#[test]
 fn live_segments_after_dead_ones_stay_in_the_log() {
     let mut bed = bed();
     bed.send(pair("old", "1"));
