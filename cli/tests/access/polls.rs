@@ -44,19 +44,21 @@ enum Way {
     RemotingPop,
     KafkaFetch,
     MqttSubscription,
+    MqttShare,
     HttpReceive,
     HttpStream,
     HttpEvents,
 }
 
 impl Way {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::GrpcReceive,
         Self::GrpcPull,
         Self::RemotingPull,
         Self::RemotingPop,
         Self::KafkaFetch,
         Self::MqttSubscription,
+        Self::MqttShare,
         Self::HttpReceive,
         Self::HttpStream,
         Self::HttpEvents,
@@ -68,7 +70,7 @@ impl Way {
             Self::GrpcReceive | Self::GrpcPull => "client",
             Self::RemotingPull | Self::RemotingPop => "remoting",
             Self::KafkaFetch => "kafka",
-            Self::MqttSubscription => "mqtt",
+            Self::MqttSubscription | Self::MqttShare => "mqtt",
             Self::HttpReceive | Self::HttpStream | Self::HttpEvents => "web",
         }
     }
@@ -77,7 +79,7 @@ impl Way {
         match self {
             Self::RemotingPull | Self::RemotingPop => kind != Kind::Token,
             // A session stays connected, and skips the messages that it may not receive.
-            Self::MqttSubscription => ending != Ending::LossOfRules,
+            Self::MqttSubscription | Self::MqttShare => ending != Ending::LossOfRules,
             _ => true,
         }
     }
@@ -138,7 +140,7 @@ impl Reader {
                 let fetch = kafka::fetch(topic, self.offset(), WAIT_S * 1_000);
                 return kafka::call(caller, &fetch).await.map(|response| self.note(response));
             }
-            Way::MqttSubscription => {
+            Way::MqttSubscription | Way::MqttShare => {
                 let mut wire = mqtt::in_session(caller, group).await?;
                 return mqtt::read(&mut wire).await.map(|packet| self.note(packet));
             }
@@ -275,9 +277,14 @@ async fn check(
     // The cases take turns, except while they wait for the clock, so that they do not slow each other down.
     let mut own_turn = Some(turn.lock().await);
     until_known(site, lasting, true).await;
-    for reader in readers_with(lasting).into_iter().filter(|reader| reader.way == Way::MqttSubscription) {
+    for reader in readers_with(lasting) {
+        let filter = match reader.way {
+            Way::MqttSubscription => name.clone(),
+            Way::MqttShare => format!("$share/{}/{name}", reader.group),
+            _ => continue,
+        };
         let mut wire = mqtt::in_session(&reader.caller, &reader.group).await.unwrap();
-        mqtt::exchange(&mut wire, &mqtt::subscribe(&name)).await.unwrap();
+        mqtt::exchange(&mut wire, &mqtt::subscribe(&filter)).await.unwrap();
     }
     send(FIRST).await;
 

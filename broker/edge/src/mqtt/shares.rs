@@ -59,6 +59,10 @@ impl Link {
         let name = self.open_share(subscription).await?;
         let (guard, context, (_, filter)) =
             (self.devices.router().guard(), self.member_context(), split_share(&subscription.filter));
+        // With an expired token every poll ends at once. The connection is closed within a second.
+        if guard.has_revoked(&context) {
+            return Err(Refused::new(Code::Unauthorized, "the credential is no longer valid"));
+        }
         guard.authorize_share(&context, bindings.topics_of(filter), &name, filter)?;
         let consumer_group = consumer_group(&name)?;
         let mut topics: BTreeMap<&str, BTreeSet<GroupName>> = BTreeMap::new();

@@ -166,6 +166,8 @@ impl Connection {
             if is_heard {
                 self.heard_at = Instant::now();
             }
+            // Jobs that complete at once must not keep the thread from other connections and from timers.
+            tokio::task::coop::consume_budget().await;
         }
     }
 
