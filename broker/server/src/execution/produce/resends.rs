@@ -12,9 +12,9 @@
 //! | the deleted batch record of the send | stored as single records, which the window does not have |
 //!
 //! The recorded [`Deletion`] says whether every consumer group had consumed a message. There is none below feature level
-//! 5, and it does not cover partition groups, MQTT sessions, groups without a position, or dead letters. A deleted message then counts as consumed only if it has outlived its
-//! retention and no consumer group has missed a message of its topic. A message that is deleted after this check was
-//! retained while its send was in flight, and the send is a duplicate.
+//! 5, and it does not cover partition groups, MQTT sessions, groups without a position here, or dead letters. A deleted
+//! message then counts as consumed only if it has outlived its retention and no consumer group has missed a message of
+//! its topic. A message that is deleted after this check was retained while its send was in flight, and the send is a duplicate.
 
 use std::sync::Arc;
 
@@ -178,7 +178,10 @@ fn was_consumed(
 
 /// Whether someone may have missed a message of this time, although every group with a position had consumed it.
 fn has_unrecorded_reader(hosted: &HostedGroup, topic: TopicId, visible_at: UnixMillis) -> bool {
-    hosted.has_partition_group(topic)
+    // A consumer group may have a position only in another broker group.
+    let stamp = hosted.state.topic_by_id(topic).and_then(|topic| topic.stamp);
+    stamp.is_none_or(|stamp| stamp.groups.len() > 1)
+        || hosted.has_partition_group(topic)
         || hosted.state.may_have_missed(topic, hosted.subscriptions.groups_of(topic), visible_at)
 }
 

@@ -78,6 +78,22 @@ fn a_purged_message_of_any_type_is_stored_again_once() {
 }
 
 #[test]
+fn a_purged_message_is_stored_again_for_a_consumer_group_that_has_not_reached_its_broker_group() {
+    let cluster = two_groups();
+    let http = Http::of(&cluster.nodes[0]);
+    http.create_topic("orders", "NORMAL");
+    let ids = Vec::from_iter((10..30).map(|number: u32| number.to_string()));
+    let load = || ids.iter().for_each(|id| drop(http.with("Idempotency-Key", id).send("orders", "", id)));
+    let [audit, billing] = ["audit", "billing"].map(|group| format!("/v1/topics/orders/groups/{group}"));
+    load();
+    http.receive(&billing, "", 1);
+    http.ack(&audit, &http.receive(&audit, "", ids.len())).ok();
+    purge(&http, "orders");
+    load();
+    assert_eq!(retained(&http, "orders"), ids.len());
+}
+
+#[test]
 fn a_purged_batch_is_stored_again_once_and_one_that_is_partly_purged_is_rejected() {
     let cluster = two_groups();
     let http = Http::of(&cluster.nodes[0]);
