@@ -315,6 +315,32 @@ pub struct FoundLetter {
     pub open: Option<(ledgermq_common::clock::UnixMillis, u32)>,
 }
 
+/// The dead-letter topic of a consumer group, and the letters that are searched for one message.
+fn newest(hosted: &HostedGroup, consumer_group: &str) -> Option<(TopicId, Vec<(QueueOffset, IndexEntry)>)> {
+    let (letters, queue) = hosted.state.dead_letters_of(consumer_group)?;
+    let from = hosted.state.queue_bounds(letters, queue)?.end.saturating_sub(LETTERS_SEARCHED_MAX.into());
+    Some((letters, hosted.state.range(letters, queue, QueueOffset(from), LETTERS_SEARCHED_MAX)))
+}
+
+/// Where a message was that now exists only in one of the newest dead letters of a consumer group.
+pub fn former_place(
+    hosted: &HostedGroup,
+    consumer_group: &str,
+    topic: TopicId,
+    message_id: &str,
+) -> Result<Option<(QueueId, QueueOffset)>, Refused> {
+    let entries = newest(hosted, consumer_group).map(|(_, entries)| entries).unwrap_or_default();
+    for (_, entry) in entries.into_iter().rev() {
+        let Some(letter) = letter_at(hosted, entry)?.filter(|letter| letter.topic == topic) else { continue };
+        if hosted.state.locate(topic, letter.queue, letter.offset).is_none()
+            && read_record(hosted, entry)?.is_some_and(|stored| stored.id == message_id)
+        {
+            return Ok(Some((letter.queue, letter.offset)));
+        }
+    }
+    Ok(None)
+}
+
 /// The letters of one message of a consumer group, among the newest.
 pub fn find(
     hosted: &HostedGroup,
@@ -323,12 +349,7 @@ pub fn find(
     queue: QueueId,
     offset: QueueOffset,
 ) -> Vec<FoundLetter> {
-    let Some((letters, letter_queue)) = hosted.state.dead_letters_of(consumer_group) else {
-        return Vec::new();
-    };
-    let end = hosted.state.queue_ranges(letters).and_then(|ranges| ranges.first().map(|range| range.end));
-    let from = end.unwrap_or(0).saturating_sub(u64::from(LETTERS_SEARCHED_MAX));
-    let entries = hosted.state.range(letters, letter_queue, QueueOffset(from), LETTERS_SEARCHED_MAX);
+    let Some((letters, entries)) = newest(hosted, consumer_group) else { return Vec::new() };
     entries
         .into_iter()
         .filter_map(|(at, entry)| {

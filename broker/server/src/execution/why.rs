@@ -55,7 +55,11 @@ impl Investigation<'_> {
             format!("{} ({:?}, {} queues)", topic.name, settings.message_type, settings.queues),
         );
         let visible = self.find(&topic).and_then(|(record, stored)| self.locate(topic.id, record, &stored));
-        match visible {
+        let place = match visible {
+            Err(missing @ (MessageState::NotStored, _)) => self.find_dead_letter(topic.id, missing),
+            visible => visible,
+        };
+        match place {
             Ok((queue, offset)) => self.delivery(topic.id, queue, offset),
             Err(verdict) => verdict,
         }
@@ -88,6 +92,25 @@ impl Investigation<'_> {
              topic{expired}"
         );
         Err((MessageState::NotStored, verdict))
+    }
+
+    /// A dead letter keeps a copy of its message after the segment of the original is gone.
+    fn find_dead_letter(
+        &mut self,
+        topic: TopicId,
+        missing: Verdict,
+    ) -> Result<(QueueId, QueueOffset), Verdict> {
+        let wire::WhyRequest { consumer_group, message_id, .. } = self.request;
+        let found = dead_letters::former_place(self.hosted, consumer_group, topic, message_id);
+        let found = found.map_err(|error| {
+            self.explanation.detail.clone_from(&error.message);
+            (MessageState::Unreadable, error.message)
+        });
+        let (queue, offset) = found?.ok_or(missing)?;
+        self.part.found = true;
+        self.explanation.group = self.hosted.name.to_string();
+        (self.explanation.queue, self.explanation.offset) = (Some(queue.get()), Some(offset.get()));
+        Ok((queue, offset))
     }
 
     /// The position of the message in its queue, or the reason that it has none.

@@ -245,8 +245,12 @@ impl Applied {
             missed.extend(open);
             is_read = true;
         }
-        if cause == ExpiryCause::Size {
-            self.note_size_loss(topic, deleted.clone());
+        match cause {
+            ExpiryCause::Size => self.note_size_loss(topic, deleted.clone()),
+            ExpiryCause::Time | ExpiryCause::QueueSize(_) if !is_read => {
+                self.note_lost_letters(topic, deleted.clone())
+            }
+            _ => {}
         }
         let has_left_window = stored_before.saturating_add_ms(MESSAGE_ID_WINDOW_MS) <= self.scalars.now;
         if self.records_ends() && !(cause == ExpiryCause::Time && has_left_window) {
@@ -292,14 +296,26 @@ impl Applied {
         }
     }
 
-    /// A dead letter that was redriven or moved is no loss.
-    fn note_size_loss(&mut self, topic: TopicId, deleted: Range<u64>) {
-        let has_letters =
-            self.topics.get(&topic).is_some_and(|of| of.name.starts_with(DEAD_LETTER_TOPIC_PREFIX));
-        let messages = match self.consumer_group_names.get(REDRIVE_CONSUMER_GROUP).filter(|_| has_letters) {
-            Some(&redriver) => count(&self.unconsumed((redriver, topic, 0), deleted)),
-            None => deleted.end - deleted.start,
+    /// If this is a dead-letter topic: its consumer group, and how many of these letters were neither redriven nor moved.
+    fn open_letters(&self, topic: TopicId, offsets: Range<u64>) -> Option<(Option<ConsumerGroupId>, u64)> {
+        let group = self.topics.get(&topic)?.name.strip_prefix(DEAD_LETTER_TOPIC_PREFIX)?;
+        let open = match self.consumer_group_names.get(REDRIVE_CONSUMER_GROUP) {
+            Some(&redriver) => count(&self.unconsumed((redriver, topic, 0), offsets)),
+            None => offsets.end - offsets.start,
         };
+        Some((self.consumer_group_names.get(group).copied(), open))
+    }
+
+    /// Dead letters that no consumer group reads are lost to the one that gave them up.
+    fn note_lost_letters(&mut self, topic: TopicId, deleted: Range<u64>) {
+        if let Some((Some(group), open)) = self.open_letters(topic, deleted) {
+            self.note_unread_loss(group, topic, open);
+        }
+    }
+
+    fn note_size_loss(&mut self, topic: TopicId, deleted: Range<u64>) {
+        let messages =
+            self.open_letters(topic, deleted.clone()).map_or(deleted.end - deleted.start, |(_, open)| open);
         if messages > 0 {
             let now = self.scalars.now;
             self.losses_mut(RecordKey::SizeLoss(topic)).by_size.entry(topic).or_default().add(messages, now);

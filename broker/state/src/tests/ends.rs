@@ -173,6 +173,23 @@ fn losses_are_reported_for_a_day_at_both_levels_and_recorded_only_at_level_5() {
 }
 
 #[test]
+fn an_open_dead_letter_that_expires_is_a_loss_of_its_group() {
+    for (cause, is_redriven, lost) in [
+        (ExpiryCause::Time, false, vec![1]),
+        (ExpiryCause::Time, true, vec![]),
+        (ExpiryCause::Request, false, vec![]),
+    ] {
+        let mut bed = Bed::at(5, 1);
+        let letters = bed.give_up_first();
+        if is_redriven {
+            bed.redrive();
+        }
+        bed.delete(letters, (0, 1), cause);
+        assert_eq!(bed.lost(), lost, "{cause:?}, redriven: {is_redriven}");
+    }
+}
+
+#[test]
 fn a_redrive_needs_the_original_only_below_level_5() {
     let mut bed = Bed::at(4, 2);
     bed.give_up_first();
