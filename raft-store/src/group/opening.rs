@@ -151,6 +151,9 @@ pub(super) async fn open(
         offload,
         applied: recovered.applied,
         membership: recovered.membership,
+        frees_promptly: config.retention.frees_promptly,
+        builders: Arc::default(),
+        replay_snapshot_at: Default::default(),
     };
     let links = Arc::new(Links::new(Arc::clone(&environment.connect), options.configured.clone()));
     // The links keep the addresses of former members.

@@ -11,7 +11,7 @@
 //! confirmed that it refers to nothing before it.
 //!
 //! The log can be cut only at a snapshot. With [`Retention::frees_promptly`] there is one just after the start of
-//! each segment, or of each [`SNAPSHOTS_PER_LOG`]th part of a long log, and the margin shrinks, down to
+//! each segment, or of each sixteenth of a long log, and the margin shrinks, down to
 //! [`SHORT_MARGIN_ENTRIES`], so that it holds no segment that ended more than half a segment ago.
 //!
 //! On a small disk a log of `snapshot_every_bytes` may never come to be, and without snapshots nothing is
@@ -21,6 +21,7 @@
 //! once, as a log that is full will not grow until the next one is due.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ledgermq_common::{LogIndex, PhysicalOffset};
@@ -40,9 +41,6 @@ use crate::snapshot::SnapshotCatalog;
 use crate::store::LogStore;
 
 const SNAPSHOTS_PER_DISK: u64 = 16;
-const SNAPSHOTS_PER_LOG: u64 = 16;
-/// A snapshot at the start of a segment waits until the log has grown by this many times its size.
-const LOG_PER_SNAPSHOT_MIN: u64 = 4;
 /// For the first entry of a new segment to be applied.
 const ROLL_DELAY: Duration = Duration::from_millis(50);
 const SHORT_SEGMENTS: u64 = 4;
@@ -97,6 +95,7 @@ impl Schedule {
             // The state may have been restored from an older one.
             let damaged = damaged.filter(|index| Some(*index) <= self.progress.applied());
             if damaged.is_some_and(|index| replaced.replace(index) != Some(index))
+                || self.progress.has_replay_snapshot.swap(false, Ordering::AcqRel)
                 || since >= self.snapshot_every_bytes()
                 || self.is_due_in_new_segment(snapshot_end.unwrap_or_default())
                 || self.would_free_segments(snapshot_end.unwrap_or_default())
@@ -134,16 +133,14 @@ impl Schedule {
     }
 
     fn is_due_in_new_segment(&self, requested_at: PhysicalOffset) -> bool {
-        let newest =
-            self.catalog.newest().map(|file| (file.head.boundary.next_physical_offset, file.file_bytes));
-        let (newest_end, snapshot_bytes) = newest.unwrap_or_default();
-        let (previous, applied_at) = (requested_at.max(newest_end).get(), self.progress.payload_at().get());
-        let segment_bytes = self.store.segment_bytes();
-        let retained_segments = applied_at.saturating_sub(self.machine.retained_from().get()) / segment_bytes;
+        let applied_at = self.progress.payload_at();
+        let retained_bytes = applied_at.get().saturating_sub(self.machine.retained_from().get());
         self.retention.frees_promptly
-            && applied_at / segment_bytes
-                >= previous / segment_bytes + (retained_segments / SNAPSHOTS_PER_LOG).max(1)
-            && applied_at - previous >= LOG_PER_SNAPSHOT_MIN * snapshot_bytes
+            && self.catalog.is_due_in_segment(
+                requested_at..applied_at,
+                retained_bytes,
+                self.store.segment_bytes(),
+            )
     }
 
     /// Whether a snapshot now lets segments go that the one which ends there holds.

@@ -4,6 +4,9 @@
 //! persisted by an apply except a changed membership (see `raft/membership`), for which the apply
 //! task waits.
 //!
+//! openraft builds no snapshot before it has applied all that is committed, and the log can be cut only at a snapshot.
+//! So the replay of a log that has none, as after a restore, writes its own.
+//!
 //! A failed apply is final: the group's fault is published before openraft hears of it. A full disk is no
 //! failure: a snapshot that finds no room is not taken, and what has to be written is tried until it is.
 
@@ -61,6 +64,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) fault: watch::Sender<Option<GroupFault>>,
     /// Raft runs: from now on a peer is offered the snapshot it needs rather than the newest.
     pub(crate) is_running: AtomicBool,
+    /// The replay has written a snapshot. openraft purges only up to one that it has asked for.
+    pub(crate) has_replay_snapshot: AtomicBool,
 }
 
 impl ApplyProgress {
@@ -73,6 +78,7 @@ impl ApplyProgress {
             snapshot: watch::Sender::new(None),
             fault: watch::Sender::new(None),
             is_running: AtomicBool::new(false),
+            has_replay_snapshot: AtomicBool::new(false),
         }
     }
 
@@ -132,6 +138,11 @@ pub(crate) struct Applier {
     pub(crate) applied: Option<EntryId>,
     /// As openraft sees it here.
     pub(crate) membership: StoredMembership,
+    pub(crate) frees_promptly: bool,
+    /// Each [`Builder`] holds a clone.
+    pub(crate) builders: Arc<()>,
+    /// Where the replay last tried to write a snapshot.
+    pub(crate) replay_snapshot_at: PhysicalOffset,
 }
 
 /// Commands that wait to be handed to the machine together.
@@ -191,6 +202,25 @@ impl Applier {
         Ok(())
     }
 
+    /// A failure only postpones the deletion of segments, and the replay goes on.
+    async fn snapshot_replay_if_due(&mut self) {
+        if !self.frees_promptly || !self.progress.is_replaying() || Arc::strong_count(&self.builders) > 1 {
+            return;
+        }
+        let (start, end) = (self.store.physical_start(), self.store.end_at_a_glance());
+        let (log_bytes, at) = (end.get().saturating_sub(start.get()), self.progress.payload_at());
+        let previous = self.replay_snapshot_at.max(start);
+        if !self.catalog.is_due_in_segment(previous..at, log_bytes, self.store.segment_bytes()) {
+            return;
+        }
+        self.replay_snapshot_at = at;
+        let mut builder = Builder { waits_for_room: false, ..self.get_snapshot_builder().await };
+        if let Err(error) = builder.build_snapshot().await {
+            tracing::warn!(group = %self.store.identity().group, %error, "failed to write a snapshot during the replay of the log");
+        }
+        self.progress.has_replay_snapshot.store(true, Ordering::Release);
+    }
+
     async fn install(&self, snapshot: SnapshotFile) -> io::Result<()> {
         let catalog = Arc::clone(&self.catalog);
         let snapshot = self.offload.run(move || catalog.finish(snapshot)).await?;
@@ -243,6 +273,7 @@ impl RaftStateMachine<Consensus> for Applier {
                 batch.responders.push(responder);
                 if batch.entries.len() >= APPLY_BATCH_MAX || batch.bytes >= APPLY_BATCH_BYTES_MAX {
                     self.apply_batch(&mut batch)?;
+                    self.snapshot_replay_if_due().await;
                     // Much may be left after a start, and this thread sends and hears heartbeats.
                     tokio::task::yield_now().await;
                     // Only a replay outruns the disk: later entries come no faster than they are written.
@@ -281,6 +312,8 @@ impl RaftStateMachine<Consensus> for Applier {
             catalog: Arc::clone(&self.catalog),
             progress: Arc::clone(&self.progress),
             offload: self.offload,
+            waits_for_room: true,
+            _counted: Arc::clone(&self.builders),
         }
     }
 
@@ -324,6 +357,9 @@ pub(crate) struct Builder {
     catalog: Arc<SnapshotCatalog>,
     progress: Arc<ApplyProgress>,
     offload: Offload,
+    /// Apply must not wait, because a later entry may free the space.
+    waits_for_room: bool,
+    _counted: Arc<()>,
 }
 
 impl Builder {
@@ -332,7 +368,9 @@ impl Builder {
         loop {
             let (catalog, head) = (Arc::clone(&self.catalog), head.clone());
             match self.offload.run(move || catalog.begin(head)).await {
-                Err(error) if lacks_room(&error) => tokio::time::sleep(ROOM_RETRY).await,
+                Err(error) if lacks_room(&error) && self.waits_for_room => {
+                    tokio::time::sleep(ROOM_RETRY).await
+                }
                 begun => return begun,
             }
         }
@@ -483,6 +521,8 @@ mod tests {
             catalog: Arc::new(catalog),
             progress: Arc::new(ApplyProgress::new()),
             offload: Offload::BlockingThreads,
+            waits_for_room: true,
+            _counted: Arc::default(),
         };
         (builder, machine)
     }

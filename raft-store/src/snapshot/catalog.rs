@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +31,9 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 const NAME_PREFIX: &str = "snapshot-";
 const NAME_SUFFIX_UNFINISHED: &str = ".new";
 const MARKER_PREFIX: &str = "damaged-";
+const SNAPSHOTS_PER_LOG: u64 = 16;
+/// A snapshot at the start of a segment waits until the log has grown by this many times its size.
+const LOG_PER_SNAPSHOT_MIN: u64 = 4;
 
 /// The name of the empty file which says that a snapshot is set aside.
 fn marker_name(index: LogIndex) -> String {
@@ -230,6 +234,22 @@ impl SnapshotCatalog {
             }
         }
         Ok(catalog)
+    }
+
+    /// Whether the log that was applied since the last request and the newest snapshot reaches into the next segment,
+    /// or into the next [`SNAPSHOTS_PER_LOG`]th part of a long log. It does not block.
+    pub(crate) fn is_due_in_segment(
+        &self,
+        applied: Range<PhysicalOffset>,
+        log_bytes: u64,
+        segment_bytes: u64,
+    ) -> bool {
+        let newest = self.newest().map(|file| (file.head.boundary.next_physical_offset, file.file_bytes));
+        let (newest_end, snapshot_bytes) = newest.unwrap_or_default();
+        let (previous, at) = (applied.start.max(newest_end).get(), applied.end.get());
+        at / segment_bytes
+            >= previous / segment_bytes + (log_bytes / segment_bytes / SNAPSHOTS_PER_LOG).max(1)
+            && at - previous >= LOG_PER_SNAPSHOT_MIN * snapshot_bytes
     }
 
     /// Fails if a snapshot could not be read. A replica must not run without it: it would delete the files that only

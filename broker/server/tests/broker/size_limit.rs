@@ -1,15 +1,17 @@
 //! `topics.retention_bytes` deletes expired bytes before retained messages, whatever pins the oldest segment.
 
+use ledgermq_backup::Store;
+use ledgermq_broker::process::restore::{Target, restore};
 use ledgermq_common::FeatureLevel;
 use ledgermq_proto::admin::{
-    CreateTopicRequest, DeadLetter, ListDeadLettersRequest, RedriveDeadLettersRequest,
+    CreateTopicRequest, DeadLetter, ListDeadLettersRequest, RedriveDeadLettersRequest, WhyRequest,
 };
 use ledgermq_proto::rocketmq::{Code, Message, MessageType};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::disk_use::{SEGMENT_BYTES, segments};
-use crate::incomplete_copies::{admin, log_of};
+use crate::incomplete_copies::{admin, back_up, log_of};
 use crate::kafka;
 use crate::kept_files::{self, append, await_deletion, configure, read};
 use crate::lite::lite;
@@ -198,6 +200,48 @@ fn a_dead_letter_before_a_log_that_is_mostly_retained_displaces_nothing() {
     assert_eq!(bed.letters().len(), 1);
     let state = bed.node().hosted().state().clone();
     assert_eq!(state.stable_ranges(state.topic("orders").unwrap().id).unwrap()[0].start, 0);
+}
+
+#[test]
+fn why_finds_a_dead_letter_after_the_segment_of_its_original_is_gone() {
+    let bed = Bed::start(6);
+    bed.send("jobs", "poison");
+    bed.give_up("jobs", 1);
+    configure(bed.node(), "jobs", json!({ "retention.ms": "1000" }));
+    bed.fill("clicks", 52);
+    await_deletion(bed.node());
+    let why = |id: &str| {
+        let [topic, message_id, consumer_group] = ["jobs", id, "workers"].map(str::to_owned);
+        let request = WhyRequest { topic, message_id, consumer_group };
+        let explained =
+            bed.runtime.block_on(async { admin(bed.node()).await.explain_message(request).await });
+        explained.expect("a response").into_inner().explanation.expect("an explanation").code
+    };
+    assert_eq!([why("poison"), why("other")], ["dead_lettered", "not_stored"]);
+    assert_eq!(bed.redrive(), 1);
+    assert_eq!(bed.receive("jobs", 1).len(), 1);
+    assert_eq!(why("poison"), "in_flight");
+}
+
+#[test]
+fn a_restored_log_loses_its_expired_segments_before_the_retained_ones() {
+    let mut bed = Bed::start(12);
+    bed.fill("reports", 40);
+    bed.fill("orders", 130);
+    let (backup, node) = (tempfile::tempdir().expect("a directory"), &mut bed.cluster.nodes[0]);
+    bed.runtime.block_on(back_up(node, &["g"], backup.path(), |_| {})).expect("a backup");
+    node.shut_down();
+    std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
+    let store = Store::directory(backup.path());
+    bed.runtime.block_on(restore(&node.config, &store, Target::default(), false)).expect("restored");
+    node.start();
+    node.wait_ready();
+    let orders = read(node, "orders").len();
+
+    configure(node, "reports", json!({ "retention.ms": "1000" }));
+    await_deletion(node);
+    assert_eq!(read(node, "ledger"), ["before"]);
+    assert_eq!(read(node, "orders").len(), orders);
 }
 
 #[test]
