@@ -304,8 +304,11 @@ impl Operator {
 
     async fn configure(&mut self, topic: Topic) -> anyhow::Result<()> {
         let (name, began) = (topic.name(), self.context.now());
-        let (option, during, after) =
-            self.choose(&[("--write-queues", 1, self.queues[name]), ("--group group-1 --perm", 4, 6)]);
+        let read_only = ("--group group-1 --perm", 4, 6);
+        // A compacted topic must use all of its queues.
+        let fewer_queues =
+            if topic == Topic::Table { read_only } else { ("--write-queues", 1, self.queues[name]) };
+        let (option, during, after) = self.choose(&[fewer_queues, read_only]);
         self.admin(&format!("topic configure {name} {option} {during}")).await?;
         self.wait(HOLD).await?;
         self.admin(&format!("topic configure {name} {option} {after}")).await?;
