@@ -14,7 +14,8 @@
 //! The recorded [`Deletion`] says whether every consumer group had consumed a message. There is none below feature level
 //! 5, and it does not cover partition groups, MQTT sessions, groups without a position here, or dead letters. A deleted
 //! message then counts as consumed only if it has outlived its retention and no consumer group has missed a message of
-//! its topic. A message that is deleted after this check was retained while its send was in flight, and the send is a duplicate.
+//! its topic. A message that is deleted after this check was retained while its send was in flight, and the send
+//! is a duplicate.
 
 use std::sync::Arc;
 
