@@ -112,14 +112,15 @@ impl crate::BrokerState {
         names_files(&magic)?;
         loop {
             match read_section(&mut from)? {
-                (SCALARS | FILES, _) => {}
                 (RECORDS, content) if !content.is_empty() => {
                     return Ok(match read_record(&mut FieldReader::new(&content))? {
                         (_, RecordValue::FeatureLevel(level)) => level,
                         _ => FeatureLevel::FIRST,
                     });
                 }
-                _ => return Ok(FeatureLevel::FIRST),
+                (END, _) => return Ok(FeatureLevel::FIRST),
+                // In the copy for a peer or a backup, the index and the ids precede the records.
+                _ => {}
             }
         }
     }

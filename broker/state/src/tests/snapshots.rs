@@ -378,7 +378,11 @@ impl Read for Watched {
 #[test]
 fn a_snapshot_tells_its_feature_level_without_being_restored() {
     for (stays_at_first_level, level) in [(true, FeatureLevel::FIRST), (false, FeatureLevel::NEWEST)] {
-        let (_, snapshot) = Node::with(Log { stays_at_first_level, ..Log::default() }).snapshot();
-        assert_eq!(BrokerState::feature_level_of_snapshot(stream(&snapshot)).expect("read"), level);
+        let mut node = Node::with(Log { stays_at_first_level, ..Log::default() });
+        node.send(3);
+        let (_, snapshot) = node.snapshot();
+        for copy in for_peer(&node, &snapshot).expect("made").into_iter().chain([snapshot]) {
+            assert_eq!(BrokerState::feature_level_of_snapshot(stream(&copy)).expect("read"), level);
+        }
     }
 }

@@ -1,10 +1,12 @@
-//! Positions that the clients of each protocol hold across a recovery.
+//! Positions that the clients of each protocol hold across a recovery or restore.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
+use ledgermq_backup::Store;
 use ledgermq_broker::offline::recover::Recovery;
+use ledgermq_broker::process::restore::{Target, restore};
 use ledgermq_common::TopicName;
 use ledgermq_common::recall_handle::RecallHandle;
 use ledgermq_edge::request::CallContext;
@@ -18,9 +20,11 @@ use serde_json::json;
 use super::client::{batch, fetch_request};
 use super::groups::{GROUP, Member};
 use super::{Client, admin, open_ports, start};
+use crate::incomplete_copies::back_up;
+use crate::kept_files;
 use crate::remoting::{self, Wire};
 use crate::support::client::Pull;
-use crate::support::{self, Node, PATIENCE, eventually};
+use crate::support::{self, Cluster, Node, PATIENCE, eventually};
 
 const TOPIC: &str = "orders";
 
@@ -204,6 +208,32 @@ fn no_position_from_before_a_recovery_skips_or_acknowledges_a_new_message() {
             assert_eq!((pulled.code, PullAnswer::read(&pulled.ext).unwrap().next_offset), expected, "loss");
         }
     }
+}
+
+#[test]
+fn a_consumer_skips_nothing_after_the_restore_of_a_backup_that_begins_with_a_snapshot() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let mut cluster = Cluster::start_with(1, kept_files::settings);
+    kept_files::delete_first_segment(&cluster, &runtime);
+    let (node, backup) = (&mut cluster.nodes[0], tempfile::tempdir().expect("a directory"));
+    append(node, 1, &["kept"]);
+    runtime.block_on(back_up(node, &["g"], backup.path(), |_| {})).expect("a backup");
+    append(node, 1, &["lost"; 2]);
+    let client = &mut Client::of(node);
+    let old_leader = leader_epoch(client);
+    let old = fetch(client, old_leader).unwrap();
+
+    node.shut_down();
+    std::fs::remove_dir_all(&node.config.storage.data_dir).expect("a lost disk");
+    let store = Store::directory(backup.path());
+    runtime.block_on(restore(&node.config, &store, Target::default(), false)).expect("restored");
+    node.start();
+    node.wait_ready();
+    append(node, 1, &["new"; 4]);
+
+    let client = &mut Client::of(node);
+    assert_eq!(end_of(client, 0, old), 1, "loss");
+    assert_eq!(fetch(client, old_leader), Err(ErrorCode::FENCED_LEADER_EPOCH));
 }
 
 #[test]
