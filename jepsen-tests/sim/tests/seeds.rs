@@ -108,6 +108,7 @@ fn seeds_that_were_violated_pass() {
         (7_000_052, "a deposed leader refused to give up a message that it did not know"),
         (52_001_323, "a simulated node without power reported a read error"),
         (7_000_138, "a snapshot whose removal failed stayed on the disk without its files"),
+        (41, "the model forbade a copy of the consumed part of a batch whose other part had expired unread"),
         (82_000_011, "the audit looked in the log for a delayed message that had moved to a kept file"),
     ];
     for (seed, fault) in found {

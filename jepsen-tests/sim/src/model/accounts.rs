@@ -5,6 +5,7 @@
 //! | S4 a batch is stored whole or not at all | its ids are all new and get the next offsets of their queues, or are all known; one of which some are known is refused, with how many and the first, and stores nothing |
 //! | it is stored once | the answer to a repeat has the first places, whichever entries stored them |
 //! | only what has expired unconsumed is stored again | a new copy has the next number, and the copy before it is below its queue's minimum; from feature level 5 on, some reader had not consumed it, it was delayed, or a dead letter has expired since it was stored |
+//! | a batch of which a part is stored again is stored whole | its messages that were consumed and have expired get the highest number of that part |
 //! | queue offsets have no gap | a new place is the next offset of its queue, also within a batch |
 //! | each consumer group gets everything | [`Deliveries`] of its own for each; in the end none was never given a message |
 //! | P4 a message that is not acknowledged goes to the dead letters | [`Deliveries`]: when its attempts are used up, by the entry that ends its delivery, once |
@@ -31,8 +32,8 @@ pub type MessageOf = (Book, String);
 pub struct Accounts {
     books: BTreeMap<TopicId, Book>,
     readers: BTreeMap<ConsumerGroupId, Reader>,
-    /// The copies of each message, by number.
-    stored: BTreeMap<MessageOf, Vec<Stored>>,
+    /// The copies of each message with their numbers, oldest first.
+    stored: BTreeMap<MessageOf, Vec<(usize, Stored)>>,
     queues: BTreeMap<(Book, QueueId), Vec<Kept>>,
     mins: BTreeMap<(Book, QueueId), QueueOffset>,
     /// From feature level 5 on.
@@ -85,17 +86,17 @@ pub struct ResetOf {
 impl Accounts {
     /// Of the latest copy.
     pub fn place(&self, of: &MessageOf) -> Option<Stored> {
-        self.copies(of).last().copied()
+        self.copies(of).next_back()
     }
 
     /// The copy that is at this place.
     pub fn copy_at(&self, of: &MessageOf, place: Place) -> Option<Stored> {
-        self.copies(of).iter().find(|copy| copy.place == place).copied()
+        self.copies(of).find(|copy| copy.place == place)
     }
 
     /// Whether the original has expired, so that it may be stored again.
     pub fn has_expired(&self, of: &MessageOf) -> bool {
-        self.copies(of).first().is_some_and(|first| self.is_lost(of.0, first.place))
+        self.copies(of).next().is_some_and(|first| self.is_lost(of.0, first.place))
     }
 
     /// The window does not have the place of a delayed message, so the leader may not know that it was consumed.
@@ -118,8 +119,21 @@ impl Accounts {
         !verdicts.is_empty() && verdicts.into_iter().all(|is_consumed| is_consumed)
     }
 
-    fn copies(&self, of: &MessageOf) -> &[Stored] {
-        self.stored.get(of).map_or(&[], Vec::as_slice)
+    fn copies(&self, of: &MessageOf) -> impl DoubleEndedIterator<Item = Stored> {
+        self.stored.get(of).into_iter().flatten().map(|(_, copy)| *copy)
+    }
+
+    fn copy(&self, of: &MessageOf, number: usize) -> Option<Stored> {
+        self.stored.get(of)?.iter().find(|(own, _)| *own == number).map(|(_, copy)| *copy)
+    }
+
+    fn next_number(&self, of: &MessageOf) -> usize {
+        (0..).take_while(|number| self.copy(of, *number).is_some()).count()
+    }
+
+    /// Whether the latest copy has expired, consumed or not.
+    fn has_left_queue(&self, of: &MessageOf) -> bool {
+        self.place(of).is_some_and(|last| last.place.1 < self.min(of.0, last.place.0))
     }
 
     /// Whether the message is new, or its latest copy has expired.
@@ -224,7 +238,7 @@ impl Accounts {
                 let book = *self.books.get(&append.topic)?;
                 let ids =
                     append.messages.iter().map(|message| ((book, name_of(message)), copy_number(message)));
-                Some(named(index, self.append(index, ids.collect(), places)))
+                Some(named(index, self.append(index, ids.collect(), None, places)))
             }
             (Command::StoreBatch(batch), answer) => {
                 self.books.get(&batch.topics.first()?.topic)?;
@@ -373,14 +387,16 @@ impl Accounts {
         let known: Vec<usize> = ids
             .iter()
             .enumerate()
-            .filter(|(_, (of, number))| *number < self.copies(of).len())
+            .filter(|(_, (of, number))| self.copy(of, *number).is_some())
             .map(|(at, _)| at)
             .collect();
         match answer {
             Answer::Stored(places) if known.is_empty() || known.len() == ids.len() => {
                 self.counts.batches += u64::from(ids.len() > 1);
                 self.counts.batch_repeats += u64::from(!known.is_empty());
-                self.append(index, ids, places)
+                let lost = ids.iter().filter(|(of, number)| *number > 0 && self.may_be_stored(of));
+                let number_of_batch = lost.map(|(_, number)| *number).max();
+                self.append(index, ids, number_of_batch, places)
             }
             Answer::BatchPartlyStored(BatchPartlyStored { stored, first })
                 if known.len() < ids.len()
@@ -397,10 +413,12 @@ impl Accounts {
         }
     }
 
+    /// `number_of_batch` is set if these are an atomic batch that must be stored again.
     fn append(
         &mut self,
         index: u64,
         ids: Vec<(MessageOf, usize)>,
+        number_of_batch: Option<usize>,
         places: &[StoredAt],
     ) -> Result<(), String> {
         if ids.len() != places.len() {
@@ -408,12 +426,13 @@ impl Accounts {
         }
         for ((of, number), at) in ids.into_iter().zip(places) {
             let place = (at.queue, at.offset);
-            let first = self.copies(&of).get(number).copied();
+            let first = self.copy(&of, number);
             let is_right = match first {
                 Some(first) => at.repeated && first.place == place,
                 None => {
-                    number == self.copies(&of).len()
-                        && self.may_be_stored(&of)
+                    let is_due = number == self.next_number(&of) && self.may_be_stored(&of);
+                    let completes_batch = number_of_batch == Some(number) && self.has_left_queue(&of);
+                    (is_due || completes_batch)
                         && !at.repeated
                         && at.offset == end_of(&self.queues, of.0, at.queue)
                 }
@@ -427,7 +446,7 @@ impl Accounts {
             if first.is_none() {
                 let kept = Kept { id: of.1.clone(), stored_at: at.stored_at, index };
                 self.queues.entry((of.0, at.queue)).or_default().push(kept);
-                self.stored.entry(of).or_default().push(Stored { place, index });
+                self.stored.entry(of).or_default().push((number, Stored { place, index }));
             }
         }
         Ok(())
@@ -448,7 +467,8 @@ impl Accounts {
         }
         let kept = Kept { id: of.1.clone(), stored_at: now, index };
         self.queues.entry((of.0, queue)).or_default().push(kept);
-        self.stored.entry(of).or_default().push(Stored { place, index });
+        let number = self.next_number(&of);
+        self.stored.entry(of).or_default().push((number, Stored { place, index }));
         Ok(())
     }
 
