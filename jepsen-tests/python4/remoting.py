@@ -55,6 +55,7 @@ class Consumer:
 
     def __init__(self, servers, group, topic, name, fails=(), orderly=False):
         self.seen = []
+        self.timeline = []
         self.faults = []
         self.fails = set(fails)
         self.consumer = PushConsumer(group, orderly=orderly)
@@ -70,6 +71,7 @@ class Consumer:
             self.faults.append(f"{body} has {taken.tags} {taken.keys} {taken['amount']}")
         if body in self.fails and taken.reconsume_times == 0:
             raise ValueError(f"{body} is to come again")
+        self.timeline.append((time.monotonic_ns(), body))
         self.seen.append((body, taken.reconsume_times))
 
     def bodies(self):
@@ -142,16 +144,14 @@ def in_order(servers):
         time.sleep(0.02)
     if not comes(has_all):
         return f"of {KEYS * next_number} came {[len(consumer.bodies()) for consumer in consumers]}"
-    for consumer in consumers:
-        last = {}
-        for body, _ in consumer.seen:
-            key, number = map(int, body.split(":"))
-            if number > last.get(key, number - 1) + 1:
-                return f"{body} came after {key}:{last[key]}"
-            last[key] = max(number, last.get(key, 0))
-        if consumer.faults:
-            return consumer.faults[0]
-    return None
+    # A rebalance can move a queue to the other consumer and back, so the order is that of both together.
+    last = dict.fromkeys(range(KEYS), -1)
+    for _, body in sorted(delivery for consumer in consumers for delivery in consumer.timeline):
+        key, number = map(int, body.split(":"))
+        if number > last[key] + 1:
+            return f"{body} came after {key}:{last[key]}"
+        last[key] = max(number, last[key])
+    return next((fault for consumer in consumers for fault in consumer.faults), None)
 
 
 def run(name, case, servers):
