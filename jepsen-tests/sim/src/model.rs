@@ -103,6 +103,10 @@ impl Model {
         self.timers.is_recalled(id)
     }
 
+    pub fn must_remember_recall(&self, id: &str) -> bool {
+        self.timers.must_remember_recall(id, self.log_time)
+    }
+
     /// Takes in the entry at `index`.
     pub fn apply(&mut self, index: u64, payload: &Bytes, answer: Answer) -> Result<(), String> {
         let (stamp, command) =

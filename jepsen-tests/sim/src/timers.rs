@@ -148,9 +148,7 @@ impl TimerModel {
         match (self.by_id.get(id).map(|delayed| delayed.fate), outcome) {
             (Some(Fate::Fired), RecallOutcome::TooLate)
             | (Some(Fate::Recalled), RecallOutcome::RecalledBefore) => Ok(()),
-            (Some(Fate::Recalled), RecallOutcome::TooLate)
-                if log_time.saturating_ms_since(command.deliver_at) > RECALL_REMEMBERED_MS =>
-            {
+            (Some(Fate::Recalled), RecallOutcome::TooLate) if !self.must_remember_recall(id, log_time) => {
                 Ok(())
             }
             (fate, outcome) => Err(format!("message {id}, {fate:?}, was recalled as {outcome:?}")),
@@ -159,6 +157,13 @@ impl TimerModel {
 
     pub fn is_recalled(&self, id: &str) -> bool {
         self.by_id.get(id).is_some_and(|delayed| delayed.fate == Fate::Recalled)
+    }
+
+    /// Whether a repeated recall must still succeed.
+    pub fn must_remember_recall(&self, id: &str, log_time: UnixMillis) -> bool {
+        let is_recent = |deliver_at| log_time.saturating_ms_since(deliver_at) <= RECALL_REMEMBERED_MS;
+        self.is_recalled(id)
+            && self.ids.iter().any(|((deliver_at, _), of)| of == id && is_recent(*deliver_at))
     }
 
     fn settle(&mut self, key: Key, id: &str, fate: Fate) {

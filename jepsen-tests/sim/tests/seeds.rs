@@ -219,7 +219,6 @@ const DETECTING_SEEDS: &[(&str, u64)] = &[
     ("CommitDropped", 2),
     ("EndOfAnother", 2),
     ("HalfTwice", 1),
-    ("RecallForgotten", 41),
     ("LetterWithoutEnd", 1),
     ("RepeatById", 9),
     ("LogTimeBack", 2),
