@@ -44,6 +44,7 @@ codes! {
     DiskFull "disk_full",
     LogDiverged "log_diverged",
     HistoryConflict "history_conflict",
+    LogTimeAhead "log_time_ahead",
     NodeUnreachable "node_unreachable",
     RedundancyLost "redundancy_lost",
     ZoneCritical "zone_critical",
@@ -61,6 +62,8 @@ codes! {
     NodeDraining "node_draining",
     DiskNearlyFull "disk_nearly_full",
     ClockSkew "clock_skew",
+    ClockDisputed "clock_disputed",
+    SettingDiffers "setting_differs",
     MixedVersions "mixed_versions",
     MembersOutdated "members_outdated",
     CertificateExpiring "certificate_expiring",
@@ -79,6 +82,7 @@ codes! {
     DeadLetters "dead_letters",
     TopicPartlyDeleted "topic_partly_deleted",
     SettingInactive "setting_inactive",
+    TimeJumped "time_jumped",
     UpgradePending "upgrade_pending",
     LeaderOutsideZone "leader_outside_zone",
     ArchiveGap "archive_gap",
@@ -172,10 +176,12 @@ impl Problem {
             | Self::CommitStalled
             | Self::DiskFull
             | Self::LogDiverged
+            | Self::LogTimeAhead
             | Self::HistoryConflict => Severity::Critical,
             Self::DeadLetters
             | Self::TopicPartlyDeleted
             | Self::SettingInactive
+            | Self::TimeJumped
             | Self::UpgradePending
             | Self::LeaderOutsideZone
             | Self::ArchiveGap

@@ -135,7 +135,23 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::ClockSkew => texts!(
             "节点 {node} 的时钟与其他节点相差 {time}。",
-            "请用 NTP 同步时钟后重启该节点。Leader 时钟不准会影响不可见时间和定时消息。"
+            "请用 NTP 同步时钟。偏差超过 3 秒时，该节点不就绪且不担任 Leader，时钟恢复后自动恢复。旧版本的节点需要重启。"
+        ),
+        Problem::ClockDisputed => texts!(
+            "节点 {node} 的时钟没有得到多数节点的确认或否定，其时间仅按流逝的时长推进。",
+            "请用 NTP 同步时钟，并启动已停止的节点。"
+        ),
+        Problem::LogTimeAhead => texts!(
+            "Broker 组 {group} 的日志时间比时钟快 {time}，不可见时间不会结束，定时消息会被拒绝。",
+            "请检查时钟。从功能级别 5 起，Leader 会自动回拨日志时间；级别较低时请执行 `ledgermq admin cluster upgrade {group}`。"
+        ),
+        Problem::TimeJumped => texts!(
+            "节点 {node} 的时间向前跳变了 {time}，原因是长时间停机或时钟错误。",
+            "请检查时钟。这段时间不计入此前数据的保留时长。"
+        ),
+        Problem::SettingDiffers => texts!(
+            "节点 {node} 的配置与其他节点不同：{detail}。",
+            "请在所有节点上使用相同的值，并重启修改过的节点。在此之前，只删除多数节点都允许删除的数据。"
         ),
         Problem::MixedVersions => texts!(
             "节点 {node} 的版本低于其他节点。",

@@ -148,6 +148,7 @@ impl Kept {
 pub(crate) struct TimerCut {
     pub(crate) tails: Vec<Arc<TimerTail>>,
     pub(crate) fired_through: TimerKey,
+    pub(crate) earlier_fires: crate::timers::EarlierFires,
     pub(crate) recalled: BTreeSet<TimerKey>,
 }
 
@@ -237,6 +238,10 @@ impl CheckpointFiles {
         self.write_index(&mut manifest, cut)?;
         self.write_timers(&mut manifest, cut)?;
         self.write_keys(&mut manifest, cut)?;
+        if cut.first_id == 0 {
+            // The cut has the whole window.
+            manifest.ids.clear();
+        }
         self.write_ids(&mut manifest, cut.ids.iter())?;
         manifest.drop_old_ids(cut.scalars.now);
         self.merge_ids(&mut manifest, cut.scalars.now)?;
@@ -357,11 +362,11 @@ impl CheckpointFiles {
     /// Timers of deleted topics stay: the number of timers that a fire takes must not depend on compaction.
     fn write_timers(&self, manifest: &mut Manifest, cut: &Cut) -> io::Result<()> {
         let (runs, next_file) = (&mut manifest.runs.timers, &mut manifest.next_file);
-        let TimerCut { tails, fired_through, recalled } = &cut.timers;
+        let TimerCut { tails, fired_through, earlier_fires, recalled } = &cut.timers;
         runs.retain(|(_, run)| run.horizon() > Some(*fired_through));
         compact(runs, tails, |sealed| {
-            let mut pending =
-                sealed.after(*fired_through).filter(|(key, _)| !recalled.contains(key)).peekable();
+            let is_pending = |key: &TimerKey| !recalled.contains(key) && !earlier_fires.contains(*key);
+            let mut pending = sealed.after(*fired_through).filter(|(key, _)| is_pending(key)).peekable();
             let has_any = pending.peek().is_some();
             has_any.then(|| self.write_run(next_file, |out| write_sorted(out, pending))).transpose()
         })

@@ -145,6 +145,15 @@ impl BrokerState {
         *self.heard().signs.lock() = Signs::default();
     }
 
+    /// The node's clock has stepped, so every period of silence begins again.
+    pub fn restart_silences(&self, now: UnixMillis) {
+        let signs = &mut *self.heard().signs.lock();
+        let mut contests = self.heard().contests.lock();
+        let all = signs.members.values_mut().chain(signs.locks.values_mut());
+        let all = all.chain(contests.values_mut().map(|contest| &mut contest.seen));
+        all.filter(|sign| sign.at != GIVEN_UP).for_each(|sign| sign.at = now);
+    }
+
     /// A client was heard of as a member of the group. `None`: nothing changes.
     pub fn plan_join(
         &self,

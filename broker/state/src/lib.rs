@@ -143,7 +143,6 @@ pub use applied::timers::FIRED_PER_ENTRY_MAX;
 pub use applied::topic_config::KV_CONFIG_BYTES_MAX;
 pub use applied::transaction_conflicts::{ConflictListing, Resolution, TransactionConflict};
 pub use command::Addresses;
-pub use command::SkipMessages;
 pub use command::{
     AckEntry, AckMessages, AppendDelayed, Backoff, ChangeInvisible, Command, CommandError, CommitOffset,
     ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, DeadLetter, DeadLetterReason, DeadLetterRecord,
@@ -194,6 +193,7 @@ pub use command::{
     SetMixedTopic, SetPops, TakeRetries, TakenRetry, TopicSubscription, UnlockQueues, UnlockedQueue,
 };
 pub use command::{JoinTopic, Roster, RosterNode};
+pub use command::{RewindTime, SkipMessages};
 pub use consume_queue::{InBatch, IndexEntry, Span, SpanContent, SpanMarker};
 pub use dead_letters::{DeliveryState, EndedDelivery};
 pub use digest::StateDigest;

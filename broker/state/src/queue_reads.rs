@@ -19,6 +19,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
 
 use crate::applied::Applied;
+use crate::applied::rewind::TimeCaps;
 use crate::consume_queue::{IndexEntry, Part, QueueKey, QueueView, Span};
 use crate::kept::KeptFiles;
 use crate::machine::BrokerState;
@@ -66,19 +67,23 @@ pub enum Visibility {
 }
 
 /// Taken under the state lock, and read without it.
-enum View {
+struct View(Source, TimeCaps);
+
+enum Source {
     Kept { files: Arc<KeptFiles>, topic: TopicId, queue: QueueId, offsets: Range<u64>, spans_max: usize },
     Logged(QueueView),
 }
 
 impl View {
     fn read(self) -> (Vec<Span>, u64) {
-        match self {
-            Self::Kept { files, topic, queue, offsets, spans_max } => {
+        let (mut spans, next) = match self.0 {
+            Source::Kept { files, topic, queue, offsets, spans_max } => {
                 files.spans(topic, queue, offsets, spans_max)
             }
-            Self::Logged(view) => view.read(),
-        }
+            Source::Logged(view) => view.read(),
+        };
+        self.1.correct(&mut spans);
+        (spans, next)
     }
 }
 
@@ -139,11 +144,16 @@ impl Applied {
     /// A view of the first part that has offsets within `from..to`.
     fn view(&self, topic: TopicId, queue: QueueId, from: u64, to: u64, spans_max: usize) -> Option<View> {
         if let Some((files, offsets)) = self.kept_part(topic, queue, from..to) {
-            return Some(View::Kept { files, topic, queue, offsets, spans_max });
+            let source = Source::Kept { files, topic, queue, offsets, spans_max };
+            return Some(View(source, self.time_caps(topic, queue)));
         }
         let part = self.parts(topic, queue).find(|part| part.to > from)?;
         let part = Part { from: part.from.max(from), to: part.to.min(to), ..part };
-        (part.from < part.to).then(|| View::Logged(self.index.view(part, spans_max)))
+        (part.from < part.to).then(|| self.view_of_part(topic, queue, part, spans_max))
+    }
+
+    fn view_of_part(&self, topic: TopicId, queue: QueueId, part: Part, spans_max: usize) -> View {
+        View(Source::Logged(self.index.view(part, spans_max)), self.time_caps(topic, queue))
     }
 }
 
@@ -418,7 +428,8 @@ impl BrokerState {
         queue: QueueId,
     ) -> impl Iterator<Item = (Part, Span)> + use<> {
         let applied = self.applied_state();
-        let mut parts = applied.parts(topic, queue).map(|part| (part, applied.index.view(part, 1)));
+        let mut parts =
+            applied.parts(topic, queue).map(|part| (part, applied.view_of_part(topic, queue, part, 1)));
         let views = [parts.next(), parts.next(), parts.next()];
         views.into_iter().flatten().filter_map(|(part, view)| Some((part, *view.read().0.first()?)))
     }
@@ -427,7 +438,7 @@ impl BrokerState {
     /// was relocated.
     pub(crate) fn original_span(&self, topic: TopicId, queue: QueueId, offset: u64) -> Option<Span> {
         let part = Part { key: QueueKey::new(topic, queue), from: offset, to: offset + 1 };
-        let view = self.applied_state().index.view(part, 1);
+        let view = self.applied_state().view_of_part(topic, queue, part, 1);
         view.read().0.first().copied()
     }
 }

@@ -241,6 +241,7 @@ records! {
     AuditHead AccessRole
     AssignmentBasis Ownership
     Skips Deletions UnreadLoss SizeLoss Redriven
+    Rewound TimeCaps EarlierFires
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

@@ -154,6 +154,17 @@ impl BrokerState {
         default_retention_ms: u64,
         log_bytes_max: Option<u64>,
     ) -> Vec<ExpireMessages> {
+        let cutoff = |age_ms| UnixMillis(now.get().saturating_sub(age_ms));
+        self.expiry_plan_by(&cutoff, default_retention_ms, log_bytes_max)
+    }
+
+    /// As [`Self::expiry_plan`]. `cutoff` returns the store time of a message with the given age in ms.
+    pub fn expiry_plan_by(
+        &self,
+        cutoff: &dyn Fn(u64) -> UnixMillis,
+        default_retention_ms: u64,
+        log_bytes_max: Option<u64>,
+    ) -> Vec<ExpireMessages> {
         let by_size = log_bytes_max.and_then(|bytes| self.visible_before_the_last(bytes));
         let mut plans = Vec::new();
         for topic in self.topics_with_messages() {
@@ -162,8 +173,7 @@ impl BrokerState {
                 continue;
             }
             let retention = self.topic_retention(topic, default_retention_ms);
-            let by_time = (retention.retention_ms > 0)
-                .then(|| UnixMillis(now.get().saturating_sub(retention.retention_ms)));
+            let by_time = (retention.retention_ms > 0).then(|| cutoff(retention.retention_ms));
             let by_size = by_size.filter(|_| self.applied_state().expires_by_size(topic));
             let (stored_before, cause) = match (by_time, by_size) {
                 (None, None) => continue,

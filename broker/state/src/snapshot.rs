@@ -153,13 +153,15 @@ pub(crate) struct Captured {
 pub(crate) struct PendingTimers {
     sealed: Arc<SealedTimers>,
     fired_through: TimerKey,
+    earlier_fires: crate::timers::EarlierFires,
     recalled: BTreeSet<TimerKey>,
 }
 
 impl PendingTimers {
     /// In order, above `key`.
     pub(crate) fn after(&self, key: TimerKey) -> impl Iterator<Item = (TimerKey, Timer)> {
-        self.sealed.after(key.max(self.fired_through)).filter(|(key, _)| !self.recalled.contains(key))
+        let timers = self.sealed.after(key.max(self.fired_through));
+        timers.filter(|(key, _)| !self.recalled.contains(key) && !self.earlier_fires.contains(*key))
     }
 }
 
@@ -169,6 +171,7 @@ impl Applied {
         PendingTimers {
             sealed: self.timers.freeze(),
             fired_through: self.timers.progress().fired_through,
+            earlier_fires: self.timers.earlier_fires().clone(),
             recalled: self.timers.recalled().clone(),
         }
     }

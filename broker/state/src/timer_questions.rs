@@ -50,7 +50,9 @@ impl BrokerState {
         let next =
             timers.last().filter(|_| timers.len() == max).map(|(key, _)| (key.deliver_at, key.physical));
         let applied = self.applied_state();
-        timers.retain(|(key, _)| !applied.timers.recalled().contains(key));
+        timers.retain(|(key, _)| {
+            !applied.timers.recalled().contains(key) && !applied.timers.earlier_fires().contains(*key)
+        });
         let pending = timers.into_iter().map(|(key, timer)| PendingTimer {
             deliver_at: key.deliver_at,
             id: key.physical,
@@ -101,7 +103,7 @@ impl BrokerState {
         let key = TimerKey { deliver_at, physical };
         if applied.timers.recalled().contains(&key) {
             TimerState::Recalled
-        } else if key <= applied.timers.progress().fired_through {
+        } else if applied.timers.has_passed(key) {
             TimerState::Over
         } else {
             match applied.timers.find(key) {

@@ -35,6 +35,10 @@ metrics! {
         gauge ledgermq_draining() "1 while routes and gateways avoid this node."
         gauge ledgermq_system_clock_ahead_seconds()
             "Offset of the system clock from the steady clock that this node uses."
+        gauge ledgermq_clock_unconfirmed() "1 while a majority of the voters respond, and none agrees with the system clock."
+        gauge ledgermq_recent_pause_seconds()
+            "Forward jumps of the time within the last day, after a long stop or by wrong clocks. Retention skips them."
+        gauge ledgermq_settings_differing() "Configuration keys in which this node differs from most others."
         counter ledgermq_access_refused_total()
             "Requests that failed authentication or authorization; access.mode = permissive serves them anyway."
         gauge ledgermq_open_to_everybody()
@@ -104,6 +108,7 @@ metrics! {
         gauge ledgermq_group_open(group) "1 while the replica is open; 0 while it opens or awaits repair."
         gauge ledgermq_replica_incomplete(group) "1 while a copy of this replica would lack retained messages."
         gauge ledgermq_log_time_seconds(group) "Log time of this replica, since the Unix epoch."
+        gauge ledgermq_log_time_ahead_seconds(group) "How far a wrong clock has put the log time ahead; 0 if it has not."
         gauge ledgermq_diverged_logs(group) "Logs set aside because the group lacks their history."
         gauge ledgermq_raft_has_leader(group) "1 while this replica knows a leader."
         gauge ledgermq_raft_is_leader(group) "1 while this replica leads."

@@ -136,6 +136,9 @@ pub const MOVED_PINS: FeatureLevel = FeatureLevel::new(5);
 /// The state records how messages ended, and a skip ends exactly the messages that it names.
 pub const MESSAGE_ENDS: FeatureLevel = FeatureLevel::new(5);
 
+/// The log time can go back after a wrong clock has moved it ahead (`broker/state/src/applied/rewind.rs`).
+pub const TIME_REWIND: FeatureLevel = FeatureLevel::new(5);
+
 /// The file of a released segment may become the next segment (`raft-store/src/segment/reuse.rs`).
 pub const SEGMENT_REUSE: FeatureLevel = FeatureLevel::new(3);
 

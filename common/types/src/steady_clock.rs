@@ -1,16 +1,16 @@
 //! A wall clock that does not jump: it was right when the process started, runs on with the time
 //! that really passes, and follows the system's clock slowly where the two differ.
 //!
-//! The leader's clock becomes log time, and log time never goes back. Were a step of the system's
-//! clock taken over, an hour forward would end every lease and fire every timer of that hour at
-//! once, and the way back would hold log time still for an hour.
+//! The leader's clock becomes log time. Were a step of the system's clock taken over, an hour forward
+//! would end every lease and fire every timer of that hour at once. Only its owner steps it, when a
+//! majority of the nodes agree on another time (ADR 0094).
 //!
 //! | The system's clock | This clock |
 //! |---|---|
 //! | is right | is the same |
 //! | steps | runs on, and comes nearer by 1/[`SLEW_PART`] of the time that passes |
 //! | drifts by less than 1/[`SLEW_PART`] | follows |
-//! | is wrong when the process starts | is wrong as well, until it has come nearer or the process starts anew |
+//! | is wrong when the process starts | is wrong as well, until it is [set](SteadyClock::set) |
 //!
 //! Passing time is `CLOCK_BOOTTIME`, which counts the time a machine is suspended.
 
@@ -24,28 +24,68 @@ use crate::clock::{Clock, SystemClock, UnixMillis};
 /// An hour is made up for in twenty.
 pub const SLEW_PART: u64 = 20;
 
+/// The two clocks of a machine.
+pub trait TimeSource: std::fmt::Debug + Send + Sync + 'static {
+    fn system(&self) -> UnixMillis;
+    /// Since any fixed moment.
+    fn elapsed(&self) -> Duration;
+}
+
+impl TimeSource for SystemClock {
+    fn system(&self) -> UnixMillis {
+        self.now()
+    }
+
+    fn elapsed(&self) -> Duration {
+        since_boot()
+    }
+}
+
 /// Clones share the clock.
 #[derive(Debug, Clone)]
-pub struct SteadyClock(Arc<Mutex<Course>>);
+pub struct SteadyClock {
+    source: Arc<dyn TimeSource>,
+    course: Arc<Mutex<Course>>,
+}
 
 impl SteadyClock {
     /// Takes the system's time over as it is now.
     pub fn start() -> Self {
-        Self(Arc::new(Mutex::new(Course::begin(SystemClock.now(), since_boot()))))
+        Self::over(Arc::new(SystemClock))
+    }
+
+    pub fn over(source: Arc<dyn TimeSource>) -> Self {
+        let course = Course::begin(source.system(), source.elapsed());
+        Self { source, course: Arc::new(Mutex::new(course)) }
+    }
+
+    pub fn source(&self) -> &dyn TimeSource {
+        &*self.source
+    }
+
+    /// Steps to this time, in either direction.
+    pub fn set(&self, now: UnixMillis) {
+        let mut course = self.course.lock();
+        *course = Course { follows: course.follows, ..Course::begin(now, self.source.elapsed()) };
+    }
+
+    /// While it does not follow the system's clock, it advances by elapsed time only.
+    pub fn follow_system(&self, follows: bool) {
+        self.course.lock().follows = follows;
     }
 
     /// How far the system's clock is ahead of this one; negative where it is behind.
     pub fn system_ahead_ms(&self) -> i64 {
         let told = self.now();
-        let ahead = i128::from(SystemClock.now().get()) - i128::from(told.get());
+        let ahead = i128::from(self.source.system().get()) - i128::from(told.get());
         i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX })
     }
 }
 
 impl Clock for SteadyClock {
     fn now(&self) -> UnixMillis {
-        let mut course = self.0.lock();
-        course.tell(SystemClock.now(), since_boot())
+        let mut course = self.course.lock();
+        course.tell(self.source.system(), self.source.elapsed())
     }
 }
 
@@ -53,11 +93,12 @@ impl Clock for SteadyClock {
 struct Course {
     told_us: u64,
     passed: Duration,
+    follows: bool,
 }
 
 impl Course {
     fn begin(system: UnixMillis, passed: Duration) -> Self {
-        Self { told_us: system.get().saturating_mul(1000), passed }
+        Self { told_us: system.get().saturating_mul(1000), passed, follows: true }
     }
 
     fn tell(&mut self, system: UnixMillis, passed: Duration) -> UnixMillis {
@@ -65,7 +106,7 @@ impl Course {
         self.passed = self.passed.max(passed);
         let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let steady = self.told_us.saturating_add(elapsed_us);
-        let slew = elapsed_us / SLEW_PART;
+        let slew = if self.follows { elapsed_us / SLEW_PART } else { 0 };
         let system_us = system.get().saturating_mul(1000);
         // Never back: slowing down is enough, because the slew is a part of what has passed.
         self.told_us = if system_us > steady {

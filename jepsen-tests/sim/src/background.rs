@@ -35,7 +35,8 @@ fn exclusion(simulation: Simulation, task: Task) -> Option<&'static str> {
         }
         Task::LeaseRenewal => (simulation == Simulation::SeveralGroups)
             .then_some("`cluster::renewal_tests` start it at the instant that they examine"),
-        Task::Timers
+        Task::LogTime
+        | Task::Timers
         | Task::TransactionChecks
         | Task::DeadLetters
         | Task::Retention

@@ -98,6 +98,8 @@ impl Leader {
             state: Arc::clone(&running.state),
             waiters,
             clock: Arc::clone(&clock),
+            // The model expects the stamps of the skewed clocks. `cluster::clocks` simulates the agreement.
+            agreement: None,
             beside: Beside::InPlace,
             settings: settings(node, plan),
             metrics: Arc::clone(&metrics),

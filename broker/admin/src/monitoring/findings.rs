@@ -149,8 +149,39 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::ClockSkew => (
             format!("The clock of node {node} differs from the others by {:.1} s.", *count as f64 / 1e3),
-            "Synchronize the clocks with NTP, then restart that node. A leader with a wrong clock shifts leases and \
-             delays."
+            "Synchronize the clocks with NTP. Beyond 3 s the node is not ready and does not lead, until its clock is \
+             right. Restart a node of an older release."
+                .to_owned(),
+        ),
+        Problem::ClockDisputed => (
+            format!("No majority agrees with the clock of node {node} or against it, so its time advances by elapsed time only."),
+            "Synchronize the clocks with NTP, and start the stopped nodes.".to_owned(),
+        ),
+        Problem::LogTimeAhead => (
+            format!(
+                "The log time of broker group {group} is {} s ahead of the clocks, so leases do not end and delayed \
+                 messages are rejected.",
+                count / 1_000
+            ),
+            if detail.is_empty() {
+                "Check the clocks. The leader sets the log time back when a majority agrees on the time; after 10 \
+                 minutes if that time is before the whole log."
+                    .to_owned()
+            } else {
+                format!(
+                    "Check the clocks, then run `ledgermq admin cluster upgrade {group}`: from feature level {detail}, \
+                     the leader sets the log time back."
+                )
+            },
+        ),
+        Problem::TimeJumped => (
+            format!("The time of node {node} has jumped {:.1} h ahead, after a long stop or by a wrong clock.", *count as f64 / 3.6e6),
+            "Check the clock. These hours do not count towards the retention of earlier data.".to_owned(),
+        ),
+        Problem::SettingDiffers => (
+            format!("Node {node} has {detail}."),
+            "Give the key the same value on all nodes, and restart those that you change. Until then, only what a \
+             majority allows is deleted."
                 .to_owned(),
         ),
         Problem::MixedVersions => (

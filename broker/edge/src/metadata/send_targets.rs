@@ -53,7 +53,7 @@ pub(crate) enum Routing {
 
 impl Routing {
     pub(crate) fn of(topic: &TopicDescription, now: UnixMillis) -> Self {
-        let joined = has_joined(topic).then(|| topic.created.get().saturating_add(KNOWN_AFTER_MS));
+        let joined = has_joined(topic).then(|| joined_at(topic, now).get().saturating_add(KNOWN_AFTER_MS));
         let reopened =
             (topic.reopened.get() > 0).then(|| topic.reopened.get().saturating_add(REOPENING_KNOWN_AFTER_MS));
         match joined.max(reopened).map(|known| now.get().saturating_sub(known)) {
@@ -62,6 +62,11 @@ impl Routing {
             _ => Self::Settled,
         }
     }
+}
+
+/// A time of creation identifies its topic, so it stays in the future after a wrong clock was corrected.
+fn joined_at(topic: &TopicDescription, now: UnixMillis) -> UnixMillis {
+    if topic.created.saturating_ms_since(now) > MESSAGE_ID_WINDOW_MS { UnixMillis(0) } else { topic.created }
 }
 
 /// A topic without order has a placement only in a group that joined it.
@@ -103,7 +108,7 @@ impl Choice {
         }
         let joined = topics.iter().filter(|topic| has_joined(topic));
         let joined_ms_ago =
-            joined.map(|topic| now.saturating_ms_since(topic.created)).min().unwrap_or(u64::MAX);
+            joined.map(|topic| now.saturating_ms_since(joined_at(topic, now))).min().unwrap_or(u64::MAX);
         if self.chosen.is_none() && joined_ms_ago >= KNOWN_AFTER_MS {
             self.chosen = Some(group.clone());
         } else {

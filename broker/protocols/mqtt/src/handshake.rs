@@ -208,8 +208,9 @@ fn negotiate(config: &MqttConfig, connect: &Connect) -> Result<(Terms, Vec<Prope
             ));
         }
     }
-    if terms.expiry_s > config.session_expiry_max_s {
-        terms.expiry_s = config.session_expiry_max_s;
+    let expiry_max_s = (config.session_expiry_max_s)();
+    if terms.expiry_s > expiry_max_s {
+        terms.expiry_s = expiry_max_s;
         properties.push(Property::SessionExpiry(terms.expiry_s));
     }
     let keep_alive_max_s = config.keep_alive_max_s;

@@ -48,10 +48,11 @@ use tokio_util::sync::CancellationToken;
 
 pub use counters::Counters;
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct MqttConfig {
     pub packet_bytes_max: u32,
-    pub session_expiry_max_s: u32,
+    /// It depends on the settings of the other nodes.
+    pub session_expiry_max_s: Arc<dyn Fn() -> u32 + Send + Sync>,
     /// 0 means no limit.
     pub keep_alive_max_s: u16,
     /// The user of clients that send no user name; empty for none.

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use ledgermq_admin::codes::Problem;
 use ledgermq_admin::node::{PeerHealth, PeerReply};
 use ledgermq_common::clock::Clock as _;
-use ledgermq_common::{GroupId, GroupName};
+use ledgermq_common::{GroupId, GroupName, features};
 use ledgermq_proto::admin::admin_client::AdminClient;
 use ledgermq_proto::admin::{CheckHealthRequest, ClientPage, Finding, ListClientsRequest, Severity};
 use tokio::time::timeout;
@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::peers::admin_of;
+use crate::execution::agreement::Verdict;
 use crate::process::stalls::Index;
 use crate::process::{ClusterMap, Node};
 
@@ -33,6 +34,21 @@ pub fn findings(node: &Node) -> Vec<Finding> {
     if node.is_stopping() || node.drain().is_draining() {
         findings.push(of_node(Problem::NodeDraining));
     }
+    let agreement = node.agreement();
+    match agreement.standing().verdict {
+        Verdict::Outvoted => {
+            findings.push(Finding {
+                count: node.clock().system_ahead_ms().unsigned_abs(),
+                ..of_node(Problem::ClockSkew)
+            });
+        }
+        Verdict::Disputed => findings.push(of_node(Problem::ClockDisputed)),
+        Verdict::Agreed | Verdict::Unheard => {}
+    }
+    let pause_ms = Some(agreement.pauses().recent_ms()).filter(|ms| *ms > 0 && agreement.knows_time());
+    findings.extend(pause_ms.map(|count| Finding { count, ..of_node(Problem::TimeJumped) }));
+    let differing = agreement.differing_settings().into_iter();
+    findings.extend(differing.map(|detail| Finding { detail, ..of_node(Problem::SettingDiffers) }));
     for (group, reason) in node.closed_groups() {
         findings.push(of_replica(Problem::ReplicaClosed, &group, reason.to_string()));
     }
@@ -53,6 +69,11 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
         if hosted.leads() {
             findings.extend(of_leader_zones(&node.map(), hosted.id(), node.id().get()));
+            let level = hosted.state().feature_level();
+            let needed =
+                if level < features::TIME_REWIND { features::TIME_REWIND.to_string() } else { String::new() };
+            let ahead = |count| Finding { count, ..of_replica(Problem::LogTimeAhead, hosted.name(), needed) };
+            findings.extend(hosted.log_time_lead_ms().map(ahead));
         }
         if let Some(status) = node.archive().map(|archive| archive.status(hosted.id())) {
             let of_archive = |problem, detail: &String| of_replica(problem, hosted.name(), detail.clone());

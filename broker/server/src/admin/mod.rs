@@ -6,6 +6,7 @@ mod archiver;
 mod at_leader;
 mod backup;
 pub mod balancer;
+pub mod comparison;
 mod counters;
 mod drain;
 mod health;

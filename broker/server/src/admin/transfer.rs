@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the node leads already | done, `moved` is false |
 //! | the node stays silent | DEADLINE_EXCEEDED; the leader stays |
-//! | the node lacks too much; another one won | FAILED_PRECONDITION |
+//! | the node lacks too much or has a wrong clock; another one won | FAILED_PRECONDITION |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +47,12 @@ impl AtLeader for TransferLeadershipRequest {
             confirm_leadership(group).await?;
             respect_transfer(node, group, self.node);
             return Ok(TransferLeadershipResponse { from, moved: false });
+        }
+        if node.agreement().outvoted().contains(&NodeId(self.node)) {
+            return Err(Error::failed_precondition(format!(
+                "node {} cannot lead, because a majority agrees against its clock; set that clock with NTP",
+                self.node
+            )));
         }
         // The error must arrive before the router's own, which blames the broker group.
         let within = within.mul_f64(0.9);

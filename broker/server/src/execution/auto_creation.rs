@@ -22,6 +22,7 @@ use ledgermq_state::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::agreement::Limit;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 use crate::config::BrokerConfig;
 
@@ -166,7 +167,11 @@ impl HostedGroup {
 
 /// At the end of an idle period, removes the consumer groups that had no request in it and hold no state.
 pub(super) async fn expire_idle_groups(hosted: &HostedGroup) -> Result<(), Ended> {
-    let Some(idle_expiry) = hosted.settings.auto_creation.idle_expiry else { return Ok(()) };
+    let Some(own) = hosted.settings.auto_creation.idle_expiry else { return Ok(()) };
+    let idle_expiry = Duration::from_millis(hosted.limit(Limit::IdleExpiryS, 1_000, own.as_millis() as u64));
+    if idle_expiry.is_zero() {
+        return Ok(());
+    }
     let (term, now) = (hosted.term(), Instant::now());
     let used = {
         let mut period = hosted.usage.period.lock();

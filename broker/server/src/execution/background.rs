@@ -36,6 +36,8 @@ tasks! {
     RestoreHold,
     /// Starts a new group at the newest feature level that all its members know.
     InitialLevel,
+    /// Gives up leadership while the clock is wrong, and sets back a log time that is ahead.
+    LogTime,
     /// Fires delayed messages.
     Timers,
     /// Asks producers about half messages.
@@ -113,6 +115,7 @@ impl Host {
         Some(match task {
             Task::RestoreHold => self.process.restore_hold.take()?,
             Task::InitialLevel => self.process.initial_level.take()?,
+            Task::LogTime => super::agreement::replica::keep_time(hosted).boxed(),
             Task::Timers => timers::fire_timers(hosted).boxed(),
             Task::TransactionChecks => check_back::check_transactions(hosted).boxed(),
             Task::DeadLetters => dead_letters::bury_exhausted(hosted).boxed(),

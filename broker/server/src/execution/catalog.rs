@@ -174,7 +174,7 @@ async fn delete_records(hosted: &HostedGroup, delete: &DeleteRecords) -> Result<
         topic: topic.id,
         stored_before: hosted.now(),
         cause: ExpiryCause::Request,
-        retention: hosted.state.topic_retention(topic.id, hosted.settings.retention.retention_ms),
+        retention: hosted.state.topic_retention(topic.id, hosted.retention().retention_ms),
         queues: wanted.iter().flatten().copied().collect(),
     });
     match hosted.propose_on_full_disk(command.encode(hosted.now())).await? {

@@ -111,8 +111,7 @@ pub(super) fn cause(
 }
 
 pub(super) fn has_outlived_retention(hosted: &HostedGroup, topic: TopicId, visible_at: UnixMillis) -> bool {
-    let retention_ms =
-        hosted.state.topic_retention(topic, hosted.settings.retention.retention_ms).retention_ms;
+    let retention_ms = hosted.state.topic_retention(topic, hosted.retention().retention_ms).retention_ms;
     retention_ms > 0 && visible_at.saturating_add_ms(retention_ms) <= hosted.now()
 }
 

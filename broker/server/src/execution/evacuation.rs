@@ -168,14 +168,15 @@ fn read_letters(
     end: u64,
 ) -> LetterQueue {
     let (state, topic, queue) = (&hosted.state, of.topic, of.queue);
-    let retention_ms = state.topic_retention(topic, hosted.settings.retention.retention_ms).retention_ms;
+    let retention_ms = state.topic_retention(topic, hosted.retention().retention_ms).retention_ms;
+    let cutoff = hosted.pauses().cutoff(retention_ms);
     let start = state.queue_bounds(topic, queue).map_or(end, |bounds| bounds.start);
     let mut letters = LetterQueue { consumer_group, topic, queue, end: start, open: Vec::new() };
     for offset in (start..end.min(start + LETTERS_MAX)).map(QueueOffset) {
         if !state.is_redriven(topic, offset) && !state.is_removed(topic, queue, offset) {
             let Some(entry) = state.locate(topic, queue, offset) else { break };
             let Ok(Some(record)) = reference_of(hosted, of, offset, entry) else { break };
-            if retention_ms == 0 || record.at.saturating_add_ms(retention_ms) > hosted.now() {
+            if retention_ms == 0 || record.at > cutoff {
                 let bytes = message_bytes(hosted, record.message());
                 letters.open.push(OpenLetter { offset, record, bytes });
             }
@@ -224,7 +225,7 @@ impl Evacuation {
                 topic,
                 stored_before: hosted.now(),
                 cause: ExpiryCause::Size,
-                retention: hosted.state.topic_retention(topic, hosted.settings.retention.retention_ms),
+                retention: hosted.state.topic_retention(topic, hosted.retention().retention_ms),
                 queues: vec![(letters.queue, end)],
             });
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_access::Refusal as AccessRefusal;
-use ledgermq_common::clock::{Clock, UnixMillis};
+use ledgermq_common::clock::Clock;
 use ledgermq_common::delay_levels::DelayLevels;
 use ledgermq_common::{FeatureLevel, GroupId, GroupName, NodeId, QueueId, QueueOffset, Term, TopicName};
 use ledgermq_edge::policy::quotas::Quotas;
@@ -24,6 +24,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::agreement::Agreement;
 use super::append_room::AppendRoom;
 use super::arrivals::Arrivals;
 use super::auto_creation::{AutoCreation, Usage};
@@ -136,6 +137,8 @@ pub struct HostedGroup {
     pub(super) user_change: Arc<tokio::sync::Mutex<()>>,
     pub(super) audit_submissions: super::audit_log::Submissions,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) agreement: Option<Arc<Agreement>>,
+    pub(super) has_noted_log_time: AtomicBool,
     pub(super) settings: Settings,
     pub(super) quotas: Arc<Quotas>,
     pub(super) metrics: Arc<Metrics>,
@@ -184,6 +187,8 @@ pub struct Parts {
     pub state: Arc<BrokerState>,
     pub waiters: Arc<Waiters>,
     pub clock: Arc<dyn Clock>,
+    /// It sets `clock`. Without one, the replica trusts `clock` and `settings`.
+    pub agreement: Option<Arc<Agreement>>,
     pub settings: Settings,
     pub quotas: Arc<Quotas>,
     pub metrics: Arc<Metrics>,
@@ -254,6 +259,8 @@ impl HostedGroup {
             user_change: Arc::default(),
             audit_submissions: Default::default(),
             clock: parts.clock,
+            agreement: parts.agreement,
+            has_noted_log_time: AtomicBool::new(false),
             settings: parts.settings,
             quotas: parts.quotas,
             metrics: parts.metrics,
@@ -321,6 +328,9 @@ impl HostedGroup {
     pub(super) async fn leader_ready(&self, context: &CallContext) -> Result<(), NotExecuted> {
         if !self.leads() {
             self.becomes_ready(context).await?;
+        }
+        if !self.knows_time() {
+            Box::pin(self.wait_for_time(context.deadline)).await?;
         }
         self.liveness.enter_term(self.term());
         if self.holds_requests() {
@@ -441,10 +451,6 @@ impl HostedGroup {
         self.state.lease_of(consumer_group, topic, queue, offset).map(|lease| lease.attempt)
     }
 
-    pub(super) fn now(&self) -> UnixMillis {
-        self.clock.now()
-    }
-
     /// Proposes a command the leader's clock has stamped, and reads the answer of apply. A command that
     /// needs a higher feature level than the group has is rejected before it reaches the log.
     pub async fn propose(&self, command: Bytes) -> Result<Answer, Ended> {
@@ -455,6 +461,12 @@ impl HostedGroup {
     /// For what makes room on a full disk: it has the last of it nearly to itself.
     pub(super) async fn propose_on_full_disk(&self, command: Bytes) -> Result<Answer, Ended> {
         self.check_undamaged()?;
+        if !self.knows_time() {
+            return Err(NotExecuted::Withheld {
+                reason: "its leader has not compared its clock yet".to_owned(),
+            }
+            .into());
+        }
         self.check_feature_level(&command)?;
         self.check_room_for_the_last()?;
         self.group.propose(super::directory::steps::fenced(command)).await.map_err(|error| self.ended(error))
@@ -585,7 +597,7 @@ impl HostedGroup {
     pub async fn raise_feature_level(&self, level: FeatureLevel) -> Result<FeatureLevel, Ended> {
         let raise = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
         match self.propose(raise.encode(self.now())).await? {
-            Answer::FeatureLevel(level) => Ok(level),
+            Answer::FeatureLevel(level) => self.rewind_time(false).await.map(|()| level),
             other => Err(unexpected("RaiseFeatureLevel", &other)),
         }
     }

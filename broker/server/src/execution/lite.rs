@@ -192,7 +192,10 @@ pub async fn sweep_lite(hosted: Weak<HostedGroup>) {
         if !hosted.leads() {
             continue;
         }
-        let (idle, next) = hosted.state.idle_lite_topics(from, hosted.now(), SWEEP_SCAN_MAX);
+        let (mut idle, next) = hosted.state.idle_lite_topics(from, hosted.now(), SWEEP_SCAN_MAX);
+        if !hosted.may_expire_by_log_time() {
+            idle.clear();
+        }
         from = next.unwrap_or((TopicId(0), 0));
         let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
         idle.into_iter().for_each(|(topic, queue)| by_topic.entry(topic).or_default().push(queue));

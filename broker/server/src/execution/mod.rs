@@ -30,6 +30,7 @@
 //! | [`relocation`] | none: compacts queues, and moves those that pin old segments |
 //! | [`give_back`] | nobody's: what a consumer did not get |
 //! | [`records`], [`beside`] | nobody's: messages read out of the log, and where long work runs |
+//! | [`agreement`] | none: the time, and the settings that delete data, as a majority has them |
 //! | [`background`] | none: the list of background tasks, and their runner |
 //! | [`renewal`] | leases renewed by the server; [`clients`] says for whom, [`arrivals`] which |
 //!
@@ -39,6 +40,7 @@
 
 mod access_pages;
 mod acknowledge;
+pub mod agreement;
 mod append_room;
 mod arrivals;
 mod audit_log;

@@ -685,7 +685,7 @@ fn show_retention(hosted: &HostedGroup, topic: &str) -> Result<wire::RetentionPa
         return Ok(part);
     }
     let topic = hosted.state.topic(topic).ok_or_else(|| topic_not_found(topic))?;
-    let retention = hosted.state.topic_retention(topic.id, hosted.settings.retention.retention_ms);
+    let retention = hosted.state.topic_retention(topic.id, hosted.retention().retention_ms);
     part.retention_ms = retention.retention_ms;
     part.own_retention = retention.is_own;
     let unread = hosted.state.consumer_groups().into_iter().map(|group| wire::ExpiredUnread {

@@ -68,7 +68,7 @@ pub(super) async fn keep_relocating(group: Weak<HostedGroup>, every: Duration) {
 
 /// Copies count against the size limit. Those that no sends are in proportion to leave half of it to other messages.
 async fn could_expire_messages(hosted: &HostedGroup, relocator: &Relocator) -> bool {
-    let (limit, state) = (hosted.settings.retention.log_bytes_max, Arc::clone(&hosted.state));
+    let (limit, state) = (hosted.retention().log_bytes_max, Arc::clone(&hosted.state));
     let log_bytes = state.log_end().get().saturating_sub(state.retention_view().released_below.get());
     limit > 0
         && relocator.deadline_bytes.is_some_and(|copied| log_bytes + copied > limit / 2)

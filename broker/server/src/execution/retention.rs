@@ -94,7 +94,7 @@ async fn keep_releasing(hosted: Weak<HostedGroup>, every: Duration) {
             hosted.opened_batches.sweep();
             next_sweep = now + SWEEP_INTERVAL;
         }
-        if !hosted.leads() {
+        if !hosted.leads() || !hosted.may_delete() {
             postponement = Postponement::default();
             continue;
         }
@@ -116,11 +116,11 @@ async fn look_once(
     sizes: &mut QueueSizes,
     postponement: &mut Postponement,
 ) -> Result<(), Ended> {
-    let settings = hosted.settings.retention;
-    let now = hosted.now();
+    let settings = hosted.retention();
+    let (now, pauses) = (hosted.now(), hosted.pauses());
     let mut measured = std::mem::take(sizes);
     let plan = move |state: &BrokerState| {
-        let mut plans = state.expiry_plan(now, settings.retention_ms, None);
+        let mut plans = state.expiry_plan_by(&|age_ms| pauses.cutoff(age_ms), settings.retention_ms, None);
         plans.extend(state.queue_size_plan(&mut measured, now, settings.retention_ms));
         (plans, measured)
     };
@@ -159,7 +159,9 @@ async fn expire(hosted: &HostedGroup, plans: Vec<ExpireMessages>) -> Result<(), 
 
 /// A rolled-back message holds the log only within its last `log_bytes_max`, and one segment while space is short.
 async fn carry_and_release(hosted: &Arc<HostedGroup>, log_bytes_max: Option<u64>) -> Result<(), Ended> {
-    let (settings, now) = (hosted.settings.retention, hosted.now());
+    let settings = hosted.retention();
+    // The time at which the retention of a rollback would end now, had there been no pause.
+    let now = hosted.pauses().cutoff(settings.retention_ms).saturating_add_ms(settings.retention_ms);
     let pins = look_at(hosted, BrokerState::log_pins).await?;
     if defects::is_active(Defect::OwedReleased) {
         return release(hosted, pins.without_owed()).await;

@@ -56,7 +56,7 @@ pub(super) fn running(group: &Weak<HostedGroup>) -> Result<Arc<HostedGroup>, Not
 }
 
 pub(super) fn planning(hosted: &HostedGroup) -> Planning {
-    let (settings, end) = (hosted.settings.retention, hosted.group.status().physical_end.get());
+    let (settings, end) = (hosted.retention(), hosted.group.status().physical_end.get());
     let room = hosted.group.room_bytes().saturating_sub(hosted.log_room_min_bytes());
     // The heads of compacted queues must not be what fills the disk, or takes the log to its limit.
     let heads_bytes_max = match settings.log_bytes_max {
@@ -95,7 +95,7 @@ pub(super) fn report_unreadable(
 
 async fn propose(group: &Weak<HostedGroup>, round: u64) -> Result<(), Ended> {
     let hosted = running(group)?;
-    if !hosted.leads() || hosted.state.feature_level() < features::KEPT_FILES {
+    if !hosted.leads() || !hosted.may_delete() || hosted.state.feature_level() < features::KEPT_FILES {
         return Ok(());
     }
     let planner = Arc::clone(&hosted);
@@ -126,7 +126,7 @@ async fn round(group: &Weak<HostedGroup>) -> Result<bool, NotExecuted> {
         tracing::error!(group = %name, %error, "failed to write the kept files; will retry");
         Ok(false)
     };
-    let (entry, retention) = (hosted.settings.entry_limits, hosted.settings.retention);
+    let (entry, retention) = (hosted.settings.entry_limits, hosted.retention());
     let limits = SealLimits {
         step: RelocationLimits { command_bytes: entry.carried_bytes, keys: KEYS_PER_PASS_MAX },
         file_bytes: entry.kept_file_bytes,

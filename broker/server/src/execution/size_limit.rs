@@ -76,7 +76,7 @@ pub(super) async fn plan(
     hosted: &Arc<HostedGroup>,
     postponement: &mut Postponement,
 ) -> Result<SizePlan, NotExecuted> {
-    if hosted.settings.retention.log_bytes_max == 0 {
+    if hosted.retention().log_bytes_max == 0 {
         return Ok(SizePlan::default());
     }
     let (snapshot_bytes, planner) = (bytes_beside_segments(hosted).await?, Arc::clone(hosted));
@@ -91,7 +91,7 @@ pub(super) async fn plan(
 }
 
 fn plan_beside(hosted: &HostedGroup, snapshot_bytes: u64) -> SizePlan {
-    let (state, settings) = (&hosted.state, hosted.settings.retention);
+    let (state, settings) = (&hosted.state, hosted.retention());
     let (limit, segment_bytes) = (settings.log_bytes_max, settings.segment_bytes);
     let (released, end) = (state.retention_view().released_below.get(), state.log_end().get());
     let (permanent_bytes, kept_bytes) = (state.permanent_bytes(), state.expiring_kept_bytes());
@@ -99,7 +99,10 @@ fn plan_beside(hosted: &HostedGroup, snapshot_bytes: u64) -> SizePlan {
     let cut = |kept_bytes| on_full_disk(hosted, bounds(end, limit, other_bytes + kept_bytes, segment_bytes));
     let segments_from = |start: u64| (end / segment_bytes + 2).saturating_sub(start / segment_bytes);
     let expiry_below = |cut: Cut| match cut.cleared > released {
-        true => state.expiry_plan(hosted.now(), settings.retention_ms, Some(end.saturating_sub(cut.cleared))),
+        true => {
+            let (pauses, log_bytes) = (hosted.pauses(), end.saturating_sub(cut.cleared));
+            state.expiry_plan_by(&|age_ms| pauses.cutoff(age_ms), settings.retention_ms, Some(log_bytes))
+        }
         false => Vec::new(),
     };
     let deleting = cut(0);

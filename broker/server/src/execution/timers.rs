@@ -51,6 +51,7 @@ pub(super) fn delayed<'a>(
     let delayed = messages.zip(records).enumerate().map(|(index, (message, record))| {
         let (max_ms, levels) = (hosted.settings.delay_max_ms, &hosted.settings.delay_levels);
         let at_ms = validate::deliver_at_ms(index, message, now.get(), max_ms, levels)?;
+        hosted.check_delivery_time(UnixMillis(at_ms))?;
         Ok((UnixMillis(at_ms), Record { deliver_at_ms: Some(at_ms), ..record }))
     });
     delayed.collect()

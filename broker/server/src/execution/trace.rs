@@ -190,7 +190,7 @@ fn facts(
     if let Some(record) = state.records.last() {
         tell("stored at physical offset", record.to_string());
     }
-    let retention = hosted.state.topic_retention(topic.id, hosted.settings.retention.retention_ms);
+    let retention = hosted.state.topic_retention(topic.id, hosted.retention().retention_ms);
     match (retention.retention_ms, state.visible_ms) {
         _ if !topic.config.deletes_by_age() => tell("kept", "until its key is written again".to_owned()),
         (0, _) => tell("kept", "for ever".to_owned()),

@@ -79,7 +79,7 @@ impl Investigation<'_> {
             self.explanation.detail.clone_from(&error.message);
             return Err((MessageState::Unreadable, error.message));
         }
-        let retention = hosted.state.topic_retention(topic.id, hosted.settings.retention.retention_ms);
+        let retention = hosted.state.topic_retention(topic.id, hosted.retention().retention_ms);
         let expired = match retention.retention_ms {
             0 => String::new(),
             ms => format!(

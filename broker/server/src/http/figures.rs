@@ -62,6 +62,16 @@ pub fn expose(node: &Arc<Node>) -> String {
         of_replicas(node, |hosted| seconds(hosted.state().now().get())),
     );
     out.value(metrics::ledgermq_system_clock_ahead_seconds, node.clock().system_ahead_ms() as f64 / 1e3);
+    out.value(
+        metrics::ledgermq_clock_unconfirmed,
+        u8::from(crate::admin::comparison::clock_problem(node).is_some()),
+    );
+    out.value(metrics::ledgermq_recent_pause_seconds, seconds(node.agreement().pauses().recent_ms()));
+    out.value(metrics::ledgermq_settings_differing, node.agreement().differing_settings().len());
+    out.by_label(
+        metrics::ledgermq_log_time_ahead_seconds,
+        of_replicas(node, |hosted| seconds(hosted.log_time_lead_ms().unwrap_or(0))),
+    );
     let mut family = out.family(metrics::ledgermq_timers_pending);
     for hosted in node.hosted_groups().filter(|hosted| hosted.leads()) {
         family.sample(&[hosted.name().as_str()], hosted.state().timers_pending());

@@ -3,7 +3,7 @@
 //! | Path | Answer |
 //! |---|---|
 //! | `/livez` | 200 while the process runs its event loop |
-//! | `/readyz` | 200 when every hosted group is open and has a leader, this replica keeps up and its disk has room for messages; else 503. The body is JSON and names each reason, and as a warning that everybody may do everything |
+//! | `/readyz` | 200 when every hosted group is open and has a leader, this replica keeps up, no majority agrees against its clock, and its disk has room for messages; else 503. The body is JSON and names each reason, and as a warning that everybody may do everything |
 //! | `/readyz/consumers` | likewise, whether the disk is full or not: consumers and administrators are served on a full one |
 //! | `/metrics` | Prometheus text |
 //!
@@ -25,6 +25,7 @@ use axum::routing::get;
 use ledgermq_common::GroupId;
 use tokio::net::TcpListener;
 
+use crate::admin::comparison::{clock_problem, pause_notice};
 use crate::process::Node;
 use crate::process::stalls::Index;
 
@@ -79,7 +80,9 @@ fn answer(node: &Node, mut reasons: Vec<String>) -> impl IntoResponse + use<> {
     let incomplete =
         incomplete.map(|(name, why)| format!("the replica of group {name} cannot be copied: {why}"));
     let warnings = node.open_to_everybody().into_iter().chain(access.warnings).chain(incomplete);
-    let warnings = warnings.chain(history_warnings(node)).chain(stall_warnings).collect();
+    let warnings = warnings.chain(history_warnings(node)).chain(stall_warnings);
+    let clock = clock_problem(node).filter(|_| !node.has_wrong_clock());
+    let warnings = warnings.chain(clock).chain(pause_notice(node)).collect();
     ledgermq_monitoring::readiness(reasons, warnings)
 }
 
@@ -126,6 +129,7 @@ fn reasons_not_ready(node: &Node) -> Vec<String> {
     } else if node.drain().is_draining() {
         reasons.push("the node is draining".to_owned());
     }
+    reasons.extend(clock_problem(node).filter(|_| node.has_wrong_clock()));
     for (name, reason) in node.closed_groups() {
         reasons.push(format!("group {name} is not open on this node: {reason}"));
     }

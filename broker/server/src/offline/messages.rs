@@ -520,7 +520,8 @@ impl<'a> Reader<'a> {
         }
         match decoded {
             Ok((stamp, command)) => {
-                self.now = self.now.max(stamp);
+                self.now =
+                    if let Command::RewindTime(rewind) = &command { rewind.to } else { self.now.max(stamp) };
                 Ok(Some(Replayed { entry, command, answer: answer.filter(|_| self.is_exact), copies }))
             }
             Err(error) => {

@@ -134,6 +134,7 @@ impl Contents {
                 {
                     roster = Some(set);
                 }
+                Ok((_, Command::RewindTime(rewind))) => last_at = rewind.to,
                 Ok((_, Command::ReleaseLog(release))) => released = released.max(release.below),
                 Ok((_, Command::RaiseFeatureLevel(raise))) => feature_level = feature_level.max(raise.level),
                 _ => {}

@@ -6,6 +6,7 @@
 //!   identity                   whose directory this is; written once
 //!   spare                      room for when the disk is full (`spare_room`); deleted and made again at any time
 //!   rosters                    the members of the groups, as last heard (`cluster_map`)
+//!   clock                      when the node last ran, and the pauses of its time (`admin::comparison`)
 //!   restoring/                 becomes groups/ when `ledgermq restore` has finished
 //!   audit-journal/             audit events that wait for the audit log
 //!   tls/                       the certificate made at first start

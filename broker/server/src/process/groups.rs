@@ -33,6 +33,8 @@ use crate::metrics::Metrics;
 pub struct Shared {
     /// Log time comes from it where this node leads.
     pub clock: SteadyClock,
+    /// It sets `clock`.
+    pub agreement: Arc<crate::execution::agreement::Agreement>,
     pub waiters: Arc<WaiterCount>,
     pub metrics: Arc<Metrics>,
     pub quotas: Arc<Quotas>,
@@ -141,6 +143,7 @@ pub async fn open(
         replica.try_replace().await?;
     }
     let (group, state) = replica.open().await?;
+    shared.agreement.note_log_time(state.now(), true);
     Ok(HostedGroup::new(Parts {
         name: name.clone(),
         records: Arc::new(group.clone()),
@@ -149,6 +152,7 @@ pub async fn open(
         state,
         waiters,
         clock: Arc::new(shared.clock.clone()),
+        agreement: Some(Arc::clone(&shared.agreement)),
         quotas: Arc::clone(&shared.quotas),
         settings: Settings {
             auto_create_topics: config.topics.auto_create,

@@ -258,6 +258,7 @@ impl Broker {
         let closed = Arc::new(ClosedGroups::all_opening(config.hosted_groups().map(groups::name_of)));
         let shared = Arc::new(groups::Shared {
             clock: clock.clone(),
+            agreement: Arc::new(admin::comparison::agreement(&config, clock.clone())),
             waiters: Arc::new(WaiterCount::default()),
             metrics: Arc::new(Metrics::default()),
             quotas: Arc::default(),
@@ -293,6 +294,9 @@ impl Broker {
         tasks.spawn(Arc::clone(&shared.diverged).scan(Arc::clone(&data_dir), names.collect()));
         tasks.spawn(Arc::clone(&peer_tls).watch(CHECK_INTERVAL));
         tasks.spawn(admission.watch());
+        let comparison = admin::comparison::Comparison::new(Arc::clone(&node));
+        let (comparing, compared) = tokio::sync::oneshot::channel();
+        tasks.spawn(comparison.clone().run(comparing));
         let sampler = admin::Sampler::new(Arc::clone(&node));
         let admin = admin::service(edge.clone(), Arc::clone(&node), Arc::clone(&sampler), schemas);
         let admin = admin.with_audit_journal(data_dir.audit_journal());
@@ -308,6 +312,7 @@ impl Broker {
             .add_service(peers.service())
             .add_service(frame_repair::service(&config.cluster.name, &data_dir))
             .add_service(admin::rosters::service(Arc::clone(&node)))
+            .add_service(comparison.service())
             .add_service(InterceptedService::new(forwarded, same_cluster.clone()))
             .add_service(InterceptedService::new(
                 admin::balancer::service(Arc::clone(&node)),
@@ -349,6 +354,8 @@ impl Broker {
             () = closed.attempted() => {}
             () = tokio::time::sleep(OPENING_GRACE) => {}
         }
+        // The fronts compute delivery times from this node's clock.
+        drop(compared.await);
         if executor.groups().all(|hosted| hosted.group().was_blank()) {
             // Its configuration may lack groups, and sends must not be placed by a part of them.
             maps.set_unconfirmed(config.nodes.len() > 1);

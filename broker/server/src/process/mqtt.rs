@@ -10,7 +10,8 @@ use ledgermq_mqtt_front::MqttConfig;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
-use crate::config::{AccessMode, BrokerConfig};
+use crate::config::AccessMode;
+use crate::execution::agreement::Limit;
 
 /// Serves the port until `leaving`; returns when the ends of all connections are recorded.
 pub async fn serve(
@@ -22,7 +23,7 @@ pub async fn serve(
 ) {
     let Some(port) = port else { return };
     tracing::info!(address = %port.local_addr(), "serving MQTT");
-    let (config, counters) = (front_config(node.config()), Arc::clone(node.mqtt_counters()));
+    let (config, counters) = (front_config(&node), Arc::clone(node.mqtt_counters()));
     let incoming = port.into_incoming(leaving.clone().cancelled_owned());
     ledgermq_mqtt_front::serve(
         config,
@@ -34,13 +35,16 @@ pub async fn serve(
     .await;
 }
 
-fn front_config(config: &BrokerConfig) -> MqttConfig {
-    let mqtt = &config.mqtt;
+fn front_config(node: &Node) -> MqttConfig {
+    let (config, agreement) = (node.config(), Arc::clone(node.agreement()));
+    let (mqtt, own_max_s) = (&config.mqtt, config.mqtt.session_expiry_max_s);
+    let allowed =
+        move || agreement.allowed_everywhere(Limit::SessionExpiryS).and_then(|max| max.try_into().ok());
     // A browser adds no credentials to CONNECT, so a foreign page gains nothing where a password is needed.
     let needs_password = config.access.mode == AccessMode::Enforcing && mqtt.anonymous_user.is_empty();
     MqttConfig {
         packet_bytes_max: mqtt.packet_max_bytes,
-        session_expiry_max_s: mqtt.session_expiry_max_s,
+        session_expiry_max_s: Arc::new(move || allowed().unwrap_or(own_max_s)),
         keep_alive_max_s: mqtt.keep_alive_max_s,
         anonymous_user: mqtt.anonymous_user.clone(),
         websocket_origins: if needs_password { vec!["*".to_owned()] } else { mqtt.websocket_origins.clone() },

@@ -25,6 +25,7 @@ use super::groups::Shared;
 use super::stalls::Stalls;
 use crate::admin::balancer::Balancer;
 use crate::config::BrokerConfig;
+use crate::execution::agreement::Agreement;
 use crate::execution::{Executor, HostedGroup, WaiterCount};
 use crate::metrics::Metrics;
 
@@ -41,6 +42,7 @@ pub struct Node {
     quotas: Arc<Quotas>,
     waiters: Arc<WaiterCount>,
     clock: SteadyClock,
+    agreement: Arc<Agreement>,
     peer_tls: Arc<PeerTls>,
     certificate: ServedCertificate,
     admission: Arc<Admission>,
@@ -73,6 +75,7 @@ impl Node {
             quotas: Arc::clone(&shared.quotas),
             waiters: Arc::clone(&shared.waiters),
             clock: shared.clock.clone(),
+            agreement: Arc::clone(&shared.agreement),
             peer_tls: Arc::clone(&shared.peer_tls),
             certificate,
             admission,
@@ -188,6 +191,14 @@ impl Node {
     /// The clock log time comes from where this node leads.
     pub fn clock(&self) -> &SteadyClock {
         &self.clock
+    }
+
+    pub fn agreement(&self) -> &Arc<Agreement> {
+        &self.agreement
+    }
+
+    pub fn has_wrong_clock(&self) -> bool {
+        self.agreement.standing().verdict == crate::execution::agreement::Verdict::Outvoted
     }
 
     /// How it speaks with other nodes.

@@ -148,6 +148,7 @@ impl Applied {
             Command::BeginHistory(command) => Ok(self.begin_history(command)),
             Command::FollowHistory(command) => Ok(self.follow_history(&command)),
             Command::RecordCut(cut) => Ok(self.record_cut(cut)),
+            Command::RewindTime(command) => Ok(self.rewind_time(command, effects)),
             Command::DeadLetter(command) => self.dead_letter(&command, payload_at, effects),
             Command::RedriveDeadLetters(command) => self.redrive(&command, effects),
             Command::AppendDelayed(command) => self.append_delayed(&command, payload_at, effects),
@@ -451,6 +452,7 @@ impl Applied {
         self.drop_filters(|_, topic| topic == id);
         self.drop_generations(id);
         self.drop_history_ends(id);
+        self.drop_time_caps(id);
         self.drop_stamp(id);
         self.set_topic_config(id, Default::default());
         self.drop_locks(|_, topic, _| topic == id);

@@ -18,6 +18,7 @@ use ledgermq_common::clock::UnixMillis;
 
 use super::Applied;
 use crate::answer::Answer;
+use crate::applied::rewind::Rewind;
 use crate::command::{BeginOperation, CompleteOperation, GroupList, Subject};
 use crate::encoded::encoded_fields;
 use crate::machine::BrokerState;
@@ -63,10 +64,17 @@ impl Directory {
 
 impl Applied {
     fn next_operation_id(&mut self) -> u64 {
-        let by_time = self.scalars.now.get().saturating_mul(IDS_PER_MS);
+        let by_time = self.monotonic_time(self.scalars.now).get().saturating_mul(IDS_PER_MS);
         self.directory.last_id = self.directory.last_id.saturating_add(1).max(by_time);
         self.dirty.insert(RecordKey::LastOperation(Alone));
         self.directory.last_id
+    }
+
+    pub(super) fn rewind_operations(&mut self, rewind: Rewind) {
+        for (id, operation) in self.directory.open.iter_mut().filter(|(_, of)| of.began_at > rewind.to) {
+            Arc::make_mut(operation).began_at = rewind.to;
+            self.dirty.insert(RecordKey::OpenOperation(*id));
+        }
     }
 
     /// Answers `ConfigSet(false)` if too many operations are open.

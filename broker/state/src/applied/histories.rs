@@ -17,6 +17,7 @@ use ledgermq_common::{GroupId, PhysicalOffset, QueueId, ResetMark, features};
 use super::Applied;
 use super::catalog::CatalogTopic;
 use crate::answer::Answer;
+use crate::applied::rewind::Rewind;
 use crate::command::{BeginHistory, FollowHistory, RecordCut};
 use crate::machine::BrokerState;
 use crate::names::{CatalogId, TopicId};
@@ -61,9 +62,17 @@ impl Applied {
         Answer::ConfigSet(true)
     }
 
-    /// The time of the last recovery or restore.
+    /// The [monotonic time](Self::monotonic_time) of the last recovery or restore.
     pub(super) fn history_began(&self) -> Option<UnixMillis> {
-        self.histories.begun.last_key_value().map(|(_, (at, _))| *at)
+        self.histories.begun.last_key_value().map(|(_, (at, _))| self.monotonic_time(*at))
+    }
+
+    /// Each history keeps its monotonic time.
+    pub(super) fn rewind_histories(&mut self, rewind: Rewind) {
+        for (history, (at, _)) in &mut self.histories.begun {
+            *at = UnixMillis(at.get().saturating_sub(rewind.by_ms()));
+            self.dirty.insert(RecordKey::History(*history));
+        }
     }
 
     fn insert_history(&mut self, history: u32, at: (UnixMillis, PhysicalOffset)) {

@@ -2,8 +2,8 @@
 //! [`apply`] changes it, everything else reads it.
 //!
 //! Invariants:
-//! - A function of the log: the clock is the greatest stamp seen, numbers are given out in log order,
-//!   and wherever an order matters the maps are ordered.
+//! - A function of the log: the clock is the greatest stamp since the last [`rewind`], numbers are given out in log
+//!   order, and wherever an order matters the maps are ordered.
 //! - Every change marks the records it touches as dirty, so that a checkpoint writes them.
 
 pub(crate) mod access;
@@ -39,6 +39,7 @@ pub(crate) mod removal;
 mod reopening;
 pub(crate) mod retention;
 pub(crate) mod retries;
+pub(crate) mod rewind;
 mod roster;
 pub(crate) mod seals;
 pub(crate) mod timers;
@@ -125,7 +126,7 @@ pub(crate) struct Subscription {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scalars {
     pub(crate) applied: Option<EntryId>,
-    /// Log time: the greatest stamp applied.
+    /// Log time: the greatest stamp applied since the last rewind.
     pub(crate) now: UnixMillis,
     pub(crate) next_topic: u32,
     pub(crate) next_consumer_group: u32,
@@ -176,6 +177,7 @@ pub(crate) struct Applied {
     pub(crate) applying_index: LogIndex,
     pub(crate) applying_term: Term,
     pub(crate) histories: histories::Histories,
+    pub(crate) rewinds: rewind::Rewinds,
     pub(crate) lite: LiteTopics,
     /// Of consumer groups whose members do not agree about a topic: what the members want.
     pub(crate) filters: BTreeMap<(ConsumerGroupId, TopicId), Vec<String>>,
@@ -259,6 +261,7 @@ impl Applied {
             timers: TimerCut {
                 tails: self.timers.freeze().tails.clone(),
                 fired_through: self.timers.progress().fired_through,
+                earlier_fires: self.timers.earlier_fires().clone(),
                 recalled: self.timers.recalled().clone(),
             },
             kept: Kept::of(self),

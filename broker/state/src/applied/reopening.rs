@@ -15,6 +15,7 @@ use ledgermq_common::features::REOPENING_TIMES;
 use ledgermq_common::topic_config::{TopicConfig, perm};
 
 use super::Applied;
+use crate::applied::rewind::Rewind;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
 use crate::records::{Alone, RecordKey, alone, in_map};
@@ -46,6 +47,17 @@ impl Applied {
         {
             self.configs.reopened.topics.insert(topic, self.scalars.now);
             self.dirty.insert(RecordKey::TopicReopened(topic));
+        }
+    }
+
+    pub(super) fn rewind_reopenings(&mut self, rewind: Rewind) {
+        let Reopened { topics, group } = &mut self.configs.reopened;
+        let changed = topics.iter_mut().filter_map(|(topic, at)| rewind.cap(at).then_some(*topic));
+        let changed = Vec::from_iter(changed);
+        self.dirty.extend(rewind.cap(group).then_some(RecordKey::GroupReopened(Alone)));
+        for topic in changed {
+            self.dirty.insert(RecordKey::TopicReopened(topic));
+            self.note_route_change(topic);
         }
     }
 

@@ -29,6 +29,7 @@ use super::apply::Effects;
 use super::transaction_conflicts::{Conflicts, Resolution};
 use super::window::{WindowEntry, WindowKey};
 use crate::answer::{Answer, HalfAt, Refusal, TransactionEnd};
+use crate::applied::rewind::Rewind;
 use crate::command::{
     AppendHalves, CountTransactionChecks, DecisionSource, EndTransaction, ParkTransactions, TransactionRef,
 };
@@ -483,4 +484,27 @@ fn check_identity(command: &EndTransaction, topic: TopicId, message: MessageIdHa
         return Err(Refusal::TransactionOfOtherTopic);
     }
     Ok(())
+}
+
+impl Applied {
+    pub(super) fn rewind_transactions(&mut self, rewind: Rewind) {
+        let ahead = self.transactions.undecided.iter().filter(|(_, open)| {
+            open.next_check_at.max(open.halved_at).max(open.parked_at.unwrap_or_default()) > rewind.to
+        });
+        for id in Vec::from_iter(ahead.map(|(id, _)| *id)) {
+            self.transactions.change(id, |open| {
+                open.next_check_at = rewind.deadline(open.next_check_at);
+                open.halved_at = open.halved_at.min(rewind.to);
+                open.parked_at = open.parked_at.map(|at| at.min(rewind.to));
+            });
+            self.dirty.insert(RecordKey::Transaction(id));
+        }
+        let outcomes = &mut self.transactions.outcomes;
+        for (number, chunk) in (outcomes.first..).zip(&mut outcomes.chunks) {
+            if chunk.iter().any(|outcome| outcome.decided_at > rewind.to) {
+                Arc::make_mut(chunk).iter_mut().for_each(|of| of.decided_at = of.decided_at.min(rewind.to));
+                self.dirty.insert(RecordKey::TransactionOutcomes(number));
+            }
+        }
+    }
 }

@@ -24,6 +24,7 @@ use ledgermq_common::limits::{MESSAGE_ID_WINDOW_IDS_MAX, MESSAGE_ID_WINDOW_MS};
 use ledgermq_common::{PhysicalOffset, ResetMark};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use super::rewind::Rewind;
 use crate::command::{AppendedMessage, Fingerprint};
 use crate::defects::{self, Defect};
 use crate::names::{ConsumerGroupId, TopicId};
@@ -265,6 +266,19 @@ impl MessageIdWindow {
         {
             self.drop_oldest();
         }
+    }
+
+    /// Returns whether an entry changed.
+    pub(crate) fn rewind(&mut self, rewind: Rewind) -> bool {
+        let is_ahead = |entry: &WindowEntry| { entry.stored_at } > rewind.to;
+        let mut has_changed = false;
+        for chunk in self.chunks.iter_mut().filter(|chunk| chunk.last().is_some_and(is_ahead)) {
+            Arc::make_mut(chunk)
+                .iter_mut()
+                .for_each(|entry| entry.stored_at = rewind.to.min(entry.stored_at));
+            has_changed = true;
+        }
+        has_changed
     }
 
     /// The sequence number the next id gets; ids keep theirs as long as the process lives.

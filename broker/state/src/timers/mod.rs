@@ -24,10 +24,12 @@
 //!
 //! | Invariant | Kept by |
 //! |---|---|
-//! | a timer fires once | `fired_through` only grows, and a fire takes keys above it only |
+//! | a timer fires once | a fire takes keys above `fired_through` only; where a rewind of the log time lowers it, [`EarlierFires`] hides what has fired |
 //! | recall or fire, not both | a recalled key is skipped by every fire; a key at or below `fired_through` cannot be recalled any more |
 //! | a repeated recall gets the first answer | recalled keys are looked at before `fired_through` |
 //! | replicas agree, whatever they have checkpointed | which part a timer lies in decides nothing |
+
+mod rewind;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +39,7 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::RECALL_REMEMBERED_MS;
 use ledgermq_common::{PhysicalOffset, QueueId};
 
+pub(crate) use self::rewind::EarlierFires;
 use super::applied::Applied;
 use super::encoded::{KeyPart, encoded_fields};
 use super::names::TopicId;
@@ -112,6 +115,7 @@ pub(crate) struct Timers {
     pub(crate) sealed: Arc<SealedTimers>,
     active: BTreeMap<TimerKey, Timer>,
     progress: TimerProgress,
+    earlier_fires: EarlierFires,
     recalled: BTreeSet<TimerKey>,
 }
 
@@ -227,7 +231,7 @@ impl Timers {
         if self.recalled.contains(&key) {
             return Some(false);
         }
-        if key <= self.progress.fired_through {
+        if self.has_passed(key) {
             return None;
         }
         self.recalled.insert(key);
@@ -240,13 +244,22 @@ impl Timers {
         self.progress
     }
 
+    pub(crate) fn earlier_fires(&self) -> &EarlierFires {
+        &self.earlier_fires
+    }
+
+    /// Whether a timer with this key has fired, unless it was recalled.
+    pub(crate) fn has_passed(&self, key: TimerKey) -> bool {
+        key <= self.progress.fired_through || self.earlier_fires.contains(key)
+    }
+
     pub(crate) fn recalled(&self) -> &BTreeSet<TimerKey> {
         &self.recalled
     }
 
     /// The timer with this key, unless it fired or was recalled.
     pub(crate) fn find(&self, key: TimerKey) -> Option<Timer> {
-        if key <= self.progress.fired_through || self.recalled.contains(&key) {
+        if self.has_passed(key) || self.recalled.contains(&key) {
             return None;
         }
         if let Some(timer) = self.active.get(&key) {
@@ -305,6 +318,7 @@ impl Timers {
         let next = next_key(key);
         let active = self.active.range(next..).map(|(key, timer)| (*key, *timer));
         merge(self.sealed.sources_after(key).chain([Box::new(active) as Source<'_, _>]).collect())
+            .filter(|(key, _)| !self.earlier_fires.contains(*key))
     }
 }
 

@@ -111,6 +111,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             state,
             waiters,
             clock: Arc::new(TrueClock),
+            agreement: None,
             beside: Beside::InPlace,
             settings: Settings {
                 auto_create_topics: false,

@@ -285,7 +285,9 @@ impl Connection {
 
     fn on_disconnect(&mut self, notice: &Notice) -> Result<(), Problem> {
         let expiry_s = notice.properties.iter().find_map(|property| match property {
-            Property::SessionExpiry(seconds) => Some(self.front.config.session_expiry_max_s.min(*seconds)),
+            Property::SessionExpiry(seconds) => {
+                Some((self.front.config.session_expiry_max_s)().min(*seconds))
+            }
             _ => None,
         });
         if !self.is_persistent() && expiry_s.is_some_and(|seconds| seconds > 0) {

@@ -101,6 +101,7 @@ pub async fn run(node: Arc<Node>) {
 fn is_healthy(node: &Node) -> bool {
     !node.is_stopping()
         && !node.drain().is_draining()
+        && !node.has_wrong_clock()
         && node.hosted_groups().all(|hosted| {
             hosted.group().status().room_bytes >= hosted.log_room_min_bytes().saturating_mul(ROOM_MIN)
         })

@@ -181,15 +181,18 @@ async fn write(
     }
 }
 
-/// Creates the topic, or gives it the configured retention.
+/// Creates the topic, or gives it the retention that a majority allows.
 async fn prepare_topic(hosted: &HostedGroup) -> Result<TopicId, Ended> {
-    let retention_ms = hosted.settings.audit_retention_ms;
+    let (limit, day_ms) = (crate::execution::agreement::Limit::AuditRetentionDays, 24 * 60 * 60 * 1_000);
+    let is_agreed = hosted.may_delete();
+    let retention_ms =
+        if is_agreed { hosted.limit(limit, day_ms, hosted.settings.audit_retention_ms) } else { 0 };
     let retention = if retention_ms == 0 { RETENTION_MS.to(-1) } else { RETENTION_MS.to(retention_ms) };
     let config = Values::from([PERM.to(perm::READ), CLEANUP_POLICY.to("DELETE"), retention]);
     let command = match hosted.state.topic(AUDIT_TOPIC) {
         Some(topic) => {
             let kept = hosted.state.topic_retention(topic.id, 0);
-            if kept.is_own && kept.retention_ms == retention_ms {
+            if !is_agreed || (kept.is_own && kept.retention_ms == retention_ms) {
                 return Ok(topic.id);
             }
             Command::ConfigureTopic(ConfigureTopic {

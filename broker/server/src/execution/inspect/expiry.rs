@@ -13,7 +13,7 @@ const PARTS_OF_RETENTION: u64 = 5;
 /// A finding without its consumer group. `detail` is the time within which the messages expire.
 pub fn finding(hosted: &HostedGroup, topic: TopicId, queues: &[QueueLag]) -> Option<Finding> {
     let state = &hosted.state;
-    let retention_ms = state.topic_retention(topic, hosted.settings.retention.retention_ms).retention_ms;
+    let retention_ms = state.topic_retention(topic, hosted.retention().retention_ms).retention_ms;
     if retention_ms == 0 || !state.topic_config(topic).deletes_by_age() {
         return None;
     }

@@ -123,6 +123,11 @@ impl History {
         self.kept.lock().samples.last_key_value().map_or(0, |(at_ms, _)| *at_ms)
     }
 
+    /// Drops the samples that a wrong clock has put into the future.
+    pub(crate) fn forget_after(&self, now: UnixMillis) {
+        self.kept.lock().samples.retain(|at_ms, _| *at_ms <= now.get());
+    }
+
     /// Keeps a sample of the leader.
     pub fn copy(&self, sample: Sample) {
         let (sample, mut kept) = (Arc::new(sample), self.kept.lock());

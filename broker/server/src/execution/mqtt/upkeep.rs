@@ -127,7 +127,8 @@ async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
         sessions::lose(hosted, &epochs, Some(UnixMillis(hosted.now().get().saturating_sub(silent_ms + 1))))
             .await?;
     }
-    if state.next_device_expiry().is_some_and(|at| at <= hosted.now()) {
+    let next_expiry = || state.next_device_expiry().filter(|_| hosted.may_expire_by_log_time());
+    if next_expiry().is_some_and(|at| at <= hosted.now()) {
         propose(hosted, Command::ExpireDevices(ExpireDevices { max: SESSIONS_PER_ENTRY_MAX as u32 })).await?;
     }
     // Without the users, every will would be dropped as unauthorized.
@@ -138,7 +139,7 @@ async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
     if !due.is_empty() {
         publish::publish_wills(hosted, guard, due).await?;
     }
-    let next = state.next_will().into_iter().chain(state.next_device_expiry()).min();
+    let next = state.next_will().into_iter().chain(next_expiry()).min();
     Ok(next.map_or(INTERVAL, |at| Duration::from_millis(at.saturating_ms_since(hosted.now())).min(INTERVAL)))
 }
 

@@ -92,7 +92,10 @@ impl Story {
         command: &Command,
         rows: &mut Vec<wire::TraceRow>,
     ) {
-        self.known.log_time_ms = self.known.log_time_ms.max(stamped_at.get());
+        self.known.log_time_ms = match command {
+            Command::RewindTime(rewind) => rewind.to.get(),
+            _ => self.known.log_time_ms.max(stamped_at.get()),
+        };
         let log_time = UnixMillis(self.known.log_time_ms);
         let page = &mut Page { state, entry, log_time, rows };
         command.steps().iter().for_each(|step| self.step(page, step));

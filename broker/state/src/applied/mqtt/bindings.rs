@@ -23,6 +23,7 @@ use super::DeviceAnswer;
 use crate::answer::Refusal;
 use crate::applied::Applied;
 use crate::applied::apply::Effects;
+use crate::applied::rewind::Rewind;
 use crate::command::{BindTopic, SettleStreams, UnbindTopic};
 use crate::names::TopicId;
 use crate::records::{Alone, RecordKey};
@@ -187,6 +188,19 @@ fn end_before_successors(bindings: &mut Bindings, topic: &str) {
             if (&old.group, old.topic_id, old.queue) == (&new.group, new.topic_id, new.queue) {
                 *end = new.first.min(*end);
             }
+        }
+    }
+}
+
+impl Applied {
+    pub(super) fn rewind_bindings(&mut self, rewind: Rewind) {
+        if self.devices.bindings.topics.values().any(|binding| binding.bound_at > rewind.to) {
+            let mut bindings = Bindings::clone(&self.devices.bindings);
+            bindings
+                .topics
+                .values_mut()
+                .for_each(|binding| binding.bound_at = binding.bound_at.min(rewind.to));
+            self.set_bindings(bindings);
         }
     }
 }

@@ -39,6 +39,7 @@ pub use self::sessions::DeviceSession;
 use self::sessions::Sessions;
 use self::shares::Shares;
 use crate::applied::Applied;
+use crate::applied::rewind::Rewind;
 use crate::encoded::encoded_fields;
 use crate::records::alone;
 
@@ -54,6 +55,12 @@ pub(crate) struct Devices {
 }
 
 impl Applied {
+    pub(super) fn rewind_devices(&mut self, rewind: Rewind) {
+        self.rewind_sessions(rewind);
+        self.rewind_retained(rewind);
+        self.rewind_bindings(rewind);
+    }
+
     fn keeps_device_backlogs(&self) -> bool {
         self.feature_level() >= features::DEVICE_BACKLOGS
     }

@@ -13,6 +13,7 @@ use ledgermq_common::devices::{DeviceMessage, RETAINED_BYTES_MAX, RETAINED_MAX, 
 use super::DeviceAnswer;
 use crate::answer::Answer;
 use crate::applied::Applied;
+use crate::applied::rewind::Rewind;
 use crate::chunked_map::ChunkedMap;
 use crate::command::{AppendMessages, AppendedMessage, DeleteRetained, StoredMessage};
 use crate::encoded::encoded_fields;
@@ -159,5 +160,16 @@ impl Applied {
             table.expiries.remove(&(at, number));
         }
         table.bytes -= value.bytes();
+    }
+}
+
+impl Applied {
+    pub(super) fn rewind_retained(&mut self, rewind: Rewind) {
+        let ahead = self.devices.retained.values.iter().filter(|(_, value)| value.stored_at > rewind.to);
+        for (number, mut value) in Vec::from_iter(ahead.map(|(number, value)| (*number, Arc::clone(value)))) {
+            self.remove_retained(number);
+            Arc::make_mut(&mut value).stored_at = rewind.to;
+            self.devices.retained.insert(number, value);
+        }
     }
 }

@@ -20,6 +20,7 @@ use super::retention::Readers;
 use super::subscriptions::forget_passed_options;
 use crate::applied::Applied;
 use crate::applied::apply::Effects;
+use crate::applied::rewind::Rewind;
 use crate::chunked_map::ChunkedMap;
 use crate::command::{
     ConnectDevice, DisconnectDevices, EndDeviceSession, ExpireDevices, LimitSessions, ReportProgress,
@@ -427,5 +428,21 @@ impl Applied {
         let session = self.devices.sessions.remove(epoch)?;
         self.dirty.insert(RecordKey::DeviceSession(epoch));
         Some(session)
+    }
+}
+
+impl Applied {
+    pub(super) fn rewind_sessions(&mut self, rewind: Rewind) {
+        let sessions = &mut self.devices.sessions;
+        let ahead =
+            sessions.by_epoch.iter().filter(|(_, of)| of.node_heard_at.max(Some(of.since)) > Some(rewind.to));
+        for epoch in Vec::from_iter(ahead.map(|(epoch, _)| *epoch)) {
+            let Some(mut shared) = sessions.remove(epoch) else { continue };
+            let session = Arc::make_mut(&mut shared);
+            rewind.cap(&mut session.since);
+            session.node_heard_at = session.node_heard_at.map(|at| at.min(rewind.to));
+            sessions.insert(shared);
+            self.dirty.insert(RecordKey::DeviceSession(epoch));
+        }
     }
 }

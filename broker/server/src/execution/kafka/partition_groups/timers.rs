@@ -180,11 +180,13 @@ async fn propose_due(
         // A refusal means that the group is gone.
         drop(propose_and_wake(hosted, &group, command).await?);
     }
-    if !checks_retention {
+    if !checks_retention || !hosted.may_delete() {
         return Ok(());
     }
-    let before = |ms: u64| UnixMillis(hosted.now().get().saturating_sub(ms));
-    let retention_ms = hosted.settings.auto_creation.offsets_retention_ms;
+    let pauses = hosted.pauses();
+    let before = |ms: u64| pauses.cutoff(ms);
+    let own_ms = hosted.settings.auto_creation.offsets_retention_ms;
+    let retention_ms = hosted.limit(crate::execution::agreement::Limit::OffsetsRetentionS, 1_000, own_ms);
     let with_offsets_before = if retention_ms == 0 { UnixMillis(0) } else { before(retention_ms) };
     let groups = hosted.state.idle_partition_groups(
         with_offsets_before,

@@ -23,6 +23,7 @@ use ledgermq_common::LogIndex;
 use ledgermq_common::clock::UnixMillis;
 
 use crate::applied::Applied;
+use crate::applied::rewind::Rewind;
 use crate::command::wire::{FieldReader, MalformedField};
 use crate::command::{
     AssignmentBasis, ExpirePartitionGroups, MemberProfile, MemberRef, Opaque, Ownership, RequestId,
@@ -425,5 +426,15 @@ impl Record for kinds::PartitionOffset {
     fn load(applied: &mut Applied, key: Self::Key, offset: StoredOffset) -> bool {
         applied.partition_groups.set_offset(key, Some(offset));
         true
+    }
+}
+
+impl Applied {
+    pub(in crate::applied) fn rewind_partition_groups(&mut self, rewind: Rewind) {
+        for (key, group) in &mut self.partition_groups.groups {
+            if rewind.cap(&mut group.header.used_at) {
+                self.dirty.insert(RecordKey::PartitionGroup(*key));
+            }
+        }
     }
 }

@@ -20,6 +20,7 @@ use ledgermq_common::{LogIndex, features};
 use super::EXPIRED_PER_COMMAND_MAX;
 use crate::answer::Answer;
 use crate::applied::Applied;
+use crate::applied::rewind::Rewind;
 use crate::command::{
     AddTransactionOffsets, BeginTransaction, DecideTransaction, ExtendTransaction, InitProducer, Marker,
     ProducerEpoch,
@@ -502,8 +503,9 @@ impl Applied {
     }
 
     fn next_producer_number(&mut self) -> u64 {
+        let by_time = self.monotonic_time(self.scalars.now).get().saturating_mul(NUMBERS_PER_MS);
         let last = &mut self.producers.coordinator.last_number;
-        *last = last.saturating_add(1).max(self.scalars.now.get().saturating_mul(NUMBERS_PER_MS));
+        *last = last.saturating_add(1).max(by_time);
         self.dirty.insert(RecordKey::ProducerNumber(Alone));
         *last
     }
@@ -539,4 +541,22 @@ impl Applied {
 fn markers_of(id: &TransactionalId) -> CoordinatorOutcome {
     let decided = id.transaction.as_ref().and_then(Transaction::decided);
     decided.map_or(CoordinatorOutcome::Done, CoordinatorOutcome::Decided)
+}
+
+impl Applied {
+    pub(super) fn rewind_transactional_ids(&mut self, rewind: Rewind) {
+        let coordinator = &mut self.producers.coordinator;
+        for key in Vec::from_iter(coordinator.ids.keys().copied()) {
+            let Some(mut shared) = coordinator.remove(key) else { continue };
+            let id = Arc::make_mut(&mut shared);
+            rewind.cap(&mut id.used_at);
+            id.started_at = id.started_at.map(|at| at.min(rewind.to));
+            if let Some(current) = &mut id.transaction {
+                let is_open = current.outcome.is_none();
+                current.due = if is_open { rewind.deadline(current.due) } else { current.due.min(rewind.to) };
+            }
+            coordinator.insert(key, shared);
+            self.dirty.insert(RecordKey::TransactionalId(key));
+        }
+    }
 }

@@ -22,6 +22,7 @@ pub(crate) mod queries;
 pub(crate) mod sequences;
 
 use crate::applied::Applied;
+use crate::applied::rewind::Rewind;
 use crate::names::TopicId;
 
 /// A producer that has stored nothing for this long is forgotten by a broker group.
@@ -37,6 +38,12 @@ pub(crate) struct Producers {
 }
 
 impl Applied {
+    pub(in crate::applied) fn rewind_producers(&mut self, rewind: Rewind) {
+        self.rewind_transactional_ids(rewind);
+        self.rewind_participations(rewind);
+        self.rewind_sequences(rewind);
+    }
+
     pub(in crate::applied) fn drop_producers_of_topic(&mut self, topic: TopicId) {
         self.drop_sequences_of_topic(topic);
         self.drop_ranges_of_topic(topic);

@@ -16,6 +16,7 @@ use ledgermq_common::clock::UnixMillis;
 use super::sequences::{ProducerSequence, SequenceRefusal};
 use super::{EXPIRED_PER_COMMAND_MAX, PRODUCER_IDLE_MS};
 use crate::applied::apply::Effects;
+use crate::applied::rewind::Rewind;
 use crate::applied::{Applied, QueueRange};
 use crate::command::{BeginTransaction, Marker, ProducerEpoch};
 use crate::defects::{self, Defect};
@@ -290,6 +291,19 @@ impl Applied {
             let Some(mut open) = participant.remove(producer) else { continue };
             open.queues.retain(|&(of, _), _| of != topic);
             participant.insert(producer, Arc::new(open));
+            self.dirty.insert(RecordKey::Participation(producer));
+        }
+    }
+}
+
+impl Applied {
+    pub(super) fn rewind_participations(&mut self, rewind: Rewind) {
+        let participant = &mut self.producers.participant;
+        let ahead = participant.producers.iter().filter(|(_, of)| of.ends > rewind.to);
+        for producer in Vec::from_iter(ahead.map(|(producer, _)| *producer)) {
+            let Some(mut of) = participant.remove(producer) else { continue };
+            of.ends = if of.is_open { rewind.deadline(of.ends) } else { rewind.to };
+            participant.insert(producer, Arc::new(of));
             self.dirty.insert(RecordKey::Participation(producer));
         }
     }

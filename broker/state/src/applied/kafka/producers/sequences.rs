@@ -20,6 +20,7 @@ use ledgermq_records::BatchHeader;
 
 use super::{EXPIRED_PER_COMMAND_MAX, PRODUCER_IDLE_MS};
 use crate::applied::Applied;
+use crate::applied::rewind::Rewind;
 use crate::defects::{self, Defect};
 use crate::encoded::encoded_fields;
 use crate::machine::BrokerState;
@@ -276,5 +277,22 @@ impl BrokerState {
         };
         participant.check_batch(of)?;
         if of.first_sequence == expected { Ok(true) } else { Err(SequenceRefusal::OutOfOrder { expected }) }
+    }
+}
+
+impl Applied {
+    pub(super) fn rewind_sequences(&mut self, rewind: Rewind) {
+        let Sequences { table, by_last_use, .. } = &mut self.producers.sequences;
+        for (key, sequence) in table {
+            if sequence.batches.back().is_some_and(|last| last.stored_at > rewind.to) {
+                by_last_use.remove(&(sequence.last_used(), *key));
+                sequence
+                    .batches
+                    .iter_mut()
+                    .for_each(|batch| batch.stored_at = batch.stored_at.min(rewind.to));
+                by_last_use.insert((sequence.last_used(), *key));
+                self.dirty.insert(RecordKey::Sequence(*key));
+            }
+        }
     }
 }

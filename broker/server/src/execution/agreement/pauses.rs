@@ -1,0 +1,141 @@
+//! Pauses: time that no node saw pass, because the cluster was stopped or its clocks stepped forward.
+//!
+//! A node cannot tell a long stop from clocks that are ahead. It takes the time as it is, but a pause does not count
+//! towards the age of data, so nothing expires because of it.
+
+use ledgermq_common::clock::UnixMillis;
+use serde::{Deserialize, Serialize};
+
+/// A shorter pause counts like any other time.
+const PAUSE_MS_MIN: u64 = 60 * 60 * 1_000;
+/// For how long after its end a pause is reported.
+const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
+const PAUSES_MAX: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Pause {
+    end_ms: UnixMillis,
+    length_ms: u64,
+}
+
+/// What a node keeps from one run to the next.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockRecord {
+    last_seen_ms: UnixMillis,
+    pauses: Vec<Pause>,
+}
+
+impl ClockRecord {
+    pub fn has_same_pauses(&self, other: &Self) -> bool {
+        self.pauses == other.pauses
+    }
+
+    #[must_use]
+    pub fn without_pauses(&self) -> Self {
+        Self { last_seen_ms: self.last_seen_ms, pauses: Vec::new() }
+    }
+}
+
+/// The pauses up to one moment, oldest first.
+#[derive(Debug, Clone)]
+pub struct Pauses {
+    now: UnixMillis,
+    pauses: Vec<Pause>,
+}
+
+impl Pauses {
+    pub fn none(now: UnixMillis) -> Self {
+        Self { now, pauses: Vec::new() }
+    }
+
+    /// The time of data that has this age.
+    pub fn cutoff(&self, age_ms: u64) -> UnixMillis {
+        let skip = |cutoff: u64, pause: &Pause| match cutoff < pause.end_ms.get() {
+            true => cutoff.saturating_sub(pause.length_ms),
+            false => cutoff,
+        };
+        UnixMillis(self.pauses.iter().rev().fold(self.now.get().saturating_sub(age_ms), skip))
+    }
+
+    /// The length of the pauses that ended within the last day.
+    pub fn recent_ms(&self) -> u64 {
+        let recent =
+            self.pauses.iter().filter(|pause| self.now.saturating_ms_since(pause.end_ms) < RECENT_MS);
+        recent.fold(0, |sum, pause| sum.saturating_add(pause.length_ms))
+    }
+
+    pub(super) fn into_record(self) -> ClockRecord {
+        ClockRecord { last_seen_ms: self.now, pauses: self.pauses }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Timeline {
+    /// When this run began, by the node's time.
+    started: UnixMillis,
+    /// When the last run ended.
+    last_seen: Option<UnixMillis>,
+    /// Otherwise the logs stand in for it.
+    has_record: bool,
+    /// A peer ran while this node was stopped.
+    is_start_witnessed: bool,
+    /// All but the one before this run.
+    pauses: Vec<Pause>,
+}
+
+impl Timeline {
+    pub(super) fn new(started: UnixMillis, record: Option<ClockRecord>) -> Self {
+        let (has_record, last_seen) = (record.is_some(), record.as_ref().map(|record| record.last_seen_ms));
+        let pauses = record.map(|record| record.pauses).unwrap_or_default();
+        Self { started, last_seen, has_record, is_start_witnessed: false, pauses }
+    }
+
+    pub(super) fn last_seen(&self) -> Option<UnixMillis> {
+        self.last_seen
+    }
+
+    /// A later log time may have been stamped during this run.
+    pub(super) fn note_log_time(&mut self, log_time: UnixMillis, is_opening: bool) {
+        if log_time.get() > 0 && !self.has_record && (is_opening || self.last_seen.is_none()) {
+            self.last_seen = self.last_seen.max(Some(log_time));
+        }
+    }
+
+    pub(super) fn witness_start(&mut self) {
+        self.is_start_witnessed = true;
+    }
+
+    pub(super) fn is_continuous(&self, now: UnixMillis) -> bool {
+        (self.last_seen.is_some() || self.is_start_witnessed) && self.pauses(now).recent_ms() == 0
+    }
+
+    /// The step of a time that was never confirmed moves the start of this run with it.
+    pub(super) fn step(&mut self, from: UnixMillis, to: UnixMillis, was_confirmed: bool) {
+        if !was_confirmed {
+            self.started = UnixMillis(to.get().saturating_sub(from.saturating_ms_since(self.started)));
+            return;
+        }
+        self.pauses = self.pauses(from.min(to)).pauses;
+        self.is_start_witnessed = true;
+        let length_ms = to.saturating_ms_since(from);
+        self.pauses.extend((length_ms >= PAUSE_MS_MIN).then_some(Pause { end_ms: to, length_ms }));
+    }
+
+    pub(super) fn pauses(&self, now: UnixMillis) -> Pauses {
+        let last_seen = self.last_seen.filter(|_| !self.is_start_witnessed);
+        let before_start = last_seen
+            .map(|seen| Pause { end_ms: self.started, length_ms: self.started.saturating_ms_since(seen) });
+        // A clock that has been set back undoes the part of a pause that is now in the future.
+        let until_now = |pause: Pause| Pause {
+            end_ms: pause.end_ms.min(now),
+            length_ms: pause.length_ms.saturating_sub(pause.end_ms.saturating_ms_since(now)),
+        };
+        let all = self.pauses.iter().copied().chain(before_start).map(until_now);
+        let mut pauses = Vec::from_iter(all.filter(|pause| pause.length_ms >= PAUSE_MS_MIN));
+        while pauses.len() > PAUSES_MAX {
+            let oldest = pauses.remove(0);
+            pauses[0].length_ms = pauses[0].length_ms.saturating_add(oldest.length_ms);
+        }
+        Pauses { now, pauses }
+    }
+}
