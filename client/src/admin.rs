@@ -278,6 +278,8 @@ impl Admin {
         pub fn add_group(AddGroupRequest) -> AddGroupResponse, "add group";
         /// Begins or cancels the removal of a broker group.
         pub fn remove_group(RemoveGroupRequest) -> GroupRemoval, "remove group";
+        /// Removes a broker group that has no leader. Its messages are lost.
+        pub fn drop_group(DropGroupRequest) -> DroppedGroup, "drop group";
         /// Returns what the removal of a broker group waits for, or would wait for.
         pub fn show_group_removal(ShowGroupRemovalRequest) -> GroupRemoval, "show group removal";
         /// Returns where the logs of all broker groups ended at one instant during the call.

@@ -48,7 +48,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub use self::config::{Environment, GroupConfig, Member, Retention, StartOptions, Timings};
+pub use self::config::{Environment, GroupConfig, Member, Retention, StartOptions, Timings, Veto};
 pub use self::errors::{
     BarrierError, ChangeMembersError, GroupFault, HandOverError, OpenGroupError, ProposeError,
 };

@@ -125,6 +125,7 @@ macro_rules! admin_calls {
         plan_members(ChangeMembersRequest) -> MembersPlan { plain nodes::plan_members }
         add_group(AddGroupRequest) -> AddGroupResponse { audited nodes::add_group }
         remove_group(RemoveGroupRequest) -> GroupRemoval { audited nodes::removal::remove }
+        drop_group(DropGroupRequest) -> DroppedGroup { audited nodes::removal::drop_dead }
         show_group_removal(ShowGroupRemovalRequest) -> GroupRemoval { plain nodes::removal::show }
         create_cut(CreateCutRequest) -> Cut { plain cuts::create }
         drain_node(DrainNodeRequest) -> DrainNodeResponse { repair on_node!(drain, DrainAction::Set) }

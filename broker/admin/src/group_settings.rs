@@ -1,25 +1,53 @@
 //! Copies the settings of consumer groups to a broker group that joins the cluster or a topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ledgermq_common::GroupName;
+use ledgermq_common::{ConsumerGroupName, GroupName};
+use ledgermq_edge::request::consumption::SetGroupOptions;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::{self as wire, retry_policy, set_consumer_group_request};
 
-use crate::{Cluster, Result};
+use crate::{Cluster, Error, Result};
 
-/// Copies the settings of all consumer groups from the oldest broker group to one that was added later. Equal
+/// Copies the settings, options and forbidden topics of all consumer groups from the oldest broker group to one that was added later. Equal
 /// settings are not written again, so each retry gets further.
 pub async fn copy_settings(cluster: &Cluster, to: &GroupName) -> Result<()> {
     // The permission to add a broker group or to spread a topic covers this step.
     let cluster = &cluster.as_node();
+    let (home, context, edge) = (&cluster.home()?, cluster.context(), cluster.edge());
+    let traits = edge.metadata().consumer_group_traits(context, home).await?;
+    let options = edge.consumer().group_options(home, context, "").await?;
+    let is_plain =
+        |of: &&wire::ConsumerGroupTraits| of.forbidden_topics.is_empty() && !options.contains_key(&of.name);
+    // Their consumers create them where they need them, and a copy would never expire.
+    let automatic =
+        BTreeSet::from_iter(traits.iter().filter(|of| of.is_automatic).filter(is_plain).map(|of| &of.name));
     let present = settings_in(cluster, to).await?;
-    for (name, settings) in settings_in(cluster, &cluster.home()?).await? {
-        if present.get(&name) != Some(&settings) {
+    for (name, settings) in settings_in(cluster, home).await? {
+        let is_needed = present.get(&name).map_or(!automatic.contains(&name), |known| *known != settings);
+        if is_needed {
             copy_one(cluster, to, settings).await?;
         }
     }
+
+    // `mqadmin` sets these for each broker group, so what the target has stays.
+    let present = edge.consumer().group_options(to, context, "").await?;
+    for (name, options) in options.into_iter().filter(|(name, _)| !present.contains_key(name)) {
+        let consumer_group =
+            ConsumerGroupName::parse(&name).map_err(|error| Error::internal(error.to_string()))?;
+        edge.consumer().set_group_options(to, context, SetGroupOptions { consumer_group, options }).await?;
+    }
+    let present = edge.metadata().consumer_group_traits(context, to).await?;
+    for (consumer_group, topic) in forbidden_pairs(&traits).difference(&forbidden_pairs(&present)) {
+        let (consumer_group, topic) = (String::clone(consumer_group), String::clone(topic));
+        let forbid = wire::ForbidTopic { consumer_group, topic, forbidden: Some(true) };
+        cluster.operate::<()>(to, Operation::ForbidTopic(forbid)).await?;
+    }
     Ok(())
+}
+
+fn forbidden_pairs(traits: &[wire::ConsumerGroupTraits]) -> BTreeSet<(&String, &String)> {
+    traits.iter().flat_map(|of| of.forbidden_topics.iter().map(move |topic| (&of.name, topic))).collect()
 }
 
 /// Copies again if the consumer group was changed meanwhile, because that change may have come first.
@@ -44,6 +72,10 @@ async fn copy_one(
 pub async fn finish_joining(cluster: &Cluster, group: &GroupName) -> Result<()> {
     let metadata = cluster.edge().metadata();
     if let Some(list) = metadata.list_groups(cluster.context(), false).await? {
+        if list.groups.iter().all(|of| of.name != group.as_str()) {
+            let why = format!("the directory has not listed broker group {group} yet; run the command again");
+            return Err(Error::aborted(why));
+        }
         metadata.finish_operations_before(cluster.context(), list.revision).await?;
     }
     copy_settings(cluster, group).await?;

@@ -122,6 +122,7 @@ permissions! {
     UpgradeGroupRequest: |_| OperateCluster, node flag: only_by_this_node;
     ChangeMembersRequest: |_| OperateCluster, node flag: only_by_this_node;
     AddGroupRequest: |_| OperateCluster, node flag: only_by_this_node;
+    DropGroupRequest: |_| OperateCluster;
     RemoveGroupRequest: |_| OperateCluster;
     ShowGroupRemovalRequest: |_| OperateCluster;
     Rosters: |_| AdministerCluster, between nodes: true;

@@ -157,6 +157,10 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "节点 {node} 的版本低于其他节点。",
             "请逐个升级其余节点，然后执行 `ledgermq admin cluster upgrade`。"
         ),
+        Problem::GroupUnlisted => texts!(
+            "节点 {node} 的配置中有 Broker 组 {group}，但集群中没有，因此它处于待命状态。",
+            "请执行 `ledgermq admin cluster add-group {group}`，或从该配置中删除它。"
+        ),
         Problem::MembersOutdated => texts!(
             "节点 {node} 的配置只列出了 {group} 的少数成员。",
             "请补全其他成员，以免替换的机器启动出第二个 Broker 组。"

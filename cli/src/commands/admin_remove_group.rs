@@ -6,7 +6,10 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use ledgermq_client::Admin;
 use ledgermq_common::times::length_ms;
-use ledgermq_proto::admin::{GroupRemoval, RemovalObstacle, RemoveGroupRequest, ShowGroupRemovalRequest};
+use ledgermq_proto::admin::{
+    DropGroupRequest, DroppedGroup, GroupRemoval, RemovalObstacle, RemoveGroupRequest,
+    ShowGroupRemovalRequest,
+};
 use serde_json::{Value, json};
 
 use crate::output;
@@ -32,13 +35,24 @@ pub struct RemoveGroupArgs {
     /// How long the closed group stays to recognize retries; a later retry is stored again. Default and limit: 10m.
     #[arg(long, value_name = "TIME", conflicts_with = "cancel", value_parser = |text: &str| length_ms(text, Some(1_000)))]
     retry_window: Option<u64>,
+    /// Remove a group that has no leader and will never have one again.
+    #[arg(long, conflicts_with_all = ["cancel", "retry_window", "no_wait"])]
+    dead: bool,
+    /// With --dead: accept the loss of the group's queues and messages.
+    #[arg(long, requires = "dead")]
+    lose_data: bool,
 }
 
 pub async fn run(admin: &Admin, arguments: RemoveGroupArgs, yes: bool) -> anyhow::Result<(String, Value)> {
-    let RemoveGroupArgs { group, dry_run, cancel, no_wait, retry_window } = arguments;
+    let RemoveGroupArgs { group, dry_run, cancel, no_wait, retry_window, dead, lose_data } = arguments;
+    if dead {
+        return drop_dead(admin, DropGroupRequest { group, lose_data, dry_run }, yes).await;
+    }
     let show = || admin.show_group_removal(ShowGroupRemovalRequest { group: group.clone() });
     if !cancel {
-        let plan = show().await?;
+        let plan = show().await.inspect_err(|_| {
+            output::note("for a group that is gone for good, add --dead");
+        })?;
         if dry_run {
             let is_removable = plan.stage == "active" && check_unblocked(&group, &plan).is_ok();
             let verdict = if is_removable { "\nNothing blocks its removal." } else { "" };
@@ -79,6 +93,37 @@ pub async fn run(admin: &Admin, arguments: RemoveGroupArgs, yes: bool) -> anyhow
     }
     let text = if cancel { format!("{group} is {}", removal.stage) } else { as_text(&group, &removal) };
     Ok((text, as_json(&group, &removal)))
+}
+
+async fn drop_dead(admin: &Admin, request: DropGroupRequest, yes: bool) -> anyhow::Result<(String, Value)> {
+    let group = request.group.clone();
+    let mut outcome = admin.drop_group(DropGroupRequest { dry_run: true, ..request.clone() }).await?;
+    if !request.dry_run && !outcome.is_dropped {
+        if outcome.topic_count == 0 || request.lose_data {
+            output::note(loss_as_text(&group, &outcome));
+            output::confirm(&format!("Broker group {group} will be removed for good"), yes)?;
+        }
+        outcome = admin.drop_group(request).await?;
+    }
+    let text = match outcome.is_dropped {
+        true => format!("{group} is removed; delete it from the configurations that have it"),
+        false => loss_as_text(&group, &outcome),
+    };
+    let DroppedGroup { is_dropped, topics, topic_count } = outcome;
+    Ok((text, json!({ "group": group, "dropped": is_dropped, "topics": topics, "topic_count": topic_count })))
+}
+
+fn loss_as_text(group: &str, DroppedGroup { topics, topic_count, .. }: &DroppedGroup) -> String {
+    if *topic_count == 0 {
+        return format!("{group} has no leader, and no topic has queues there.");
+    }
+    let names = Vec::from_iter(topics.iter().map(|topic| topic.escape_debug().to_string())).join(", ");
+    format!(
+        "{group} has no leader. {topic_count} topics lose their queues there, with all messages, retries and dead \
+         letters: {names}{}.\nTheir Kafka partitions are numbered again, and the Kafka offsets in them are deleted. \
+         A FIFO topic among them must be deleted and created again.",
+        if *topic_count > topics.len() as u64 { ", and others" } else { "" }
+    )
 }
 
 fn check_unblocked(group: &str, removal: &GroupRemoval) -> anyhow::Result<()> {

@@ -154,6 +154,7 @@ rows! {
     plan_members CHANGE_CLUSTER, ChangeMembersRequest { group: group(), node: 99 };
     add_group CHANGE_CLUSTER, AddGroupRequest { group: group() };
     remove_group CHANGE_CLUSTER, RemoveGroupRequest { group: group() };
+    drop_group CHANGE_CLUSTER, DropGroupRequest { group: group() };
     show_group_removal CHANGE_CLUSTER, ShowGroupRemovalRequest { group: group() };
     exchange_rosters ADMINISTER, Rosters {};
     create_cut TAKE_BACKUP, CreateCutRequest {};

@@ -139,6 +139,12 @@ pub const MESSAGE_ENDS: FeatureLevel = FeatureLevel::new(5);
 /// The log time can go back after a wrong clock has moved it ahead (`broker/state/src/applied/rewind.rs`).
 pub const TIME_REWIND: FeatureLevel = FeatureLevel::new(5);
 
+/// A leader lists the subscribers of all topics in one pass (`broker/server/src/execution/progress.rs`).
+pub const SUBSCRIBER_LISTS: FeatureLevel = FeatureLevel::new(5);
+
+/// The snapshots in an archive share their unchanged parts (`broker/backup/src/series.rs`).
+pub const SHARED_ARCHIVE_PARTS: FeatureLevel = FeatureLevel::new(5);
+
 /// The file of a released segment may become the next segment (`raft-store/src/segment/reuse.rs`).
 pub const SEGMENT_REUSE: FeatureLevel = FeatureLevel::new(3);
 

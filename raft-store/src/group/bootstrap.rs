@@ -24,7 +24,7 @@ impl Bootstrap {
     pub(super) async fn run(&self, nodes: BTreeMap<u64, Node>) -> Result<bool, String> {
         let first = nodes.keys().next().copied().unwrap_or_default();
         let is_first = first == *self.raft.node_id();
-        let veto = self.options.veto.as_ref().and_then(|veto| veto.borrow().clone());
+        let veto = self.options.veto.as_ref().and_then(|veto| (veto.0)());
         let veto =
             veto.or((!self.options.auto_bootstrap).then(|| "cluster.auto_bootstrap is false".to_owned()));
         if let Some(veto) = veto

@@ -128,11 +128,21 @@ pub struct StartOptions {
     /// the file [`BOOTSTRAP_PERMIT`](crate::BOOTSTRAP_PERMIT).
     pub auto_bootstrap: bool,
     /// While it has a reason, even `auto_bootstrap` needs that file.
-    pub veto: Option<tokio::sync::watch::Receiver<Option<String>>>,
+    pub veto: Option<Veto>,
     /// Becomes the time of creation of a new group.
     pub started_at: UnixMillis,
     /// The members that the operator has configured, including those that a roster has removed.
     pub configured: Vec<Member>,
+}
+
+/// Returns why blank members must not create the group now.
+#[derive(Clone)]
+pub struct Veto(pub Arc<dyn Fn() -> Option<String> + Send + Sync>);
+
+impl std::fmt::Debug for Veto {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Veto").field(&(self.0)()).finish()
+    }
 }
 
 impl Default for StartOptions {

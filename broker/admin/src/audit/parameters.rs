@@ -92,6 +92,7 @@ audited! {
     DrainNodeRequest: |it| { "node": it.node, "cancel": given(it.cancel) };
     UpgradeGroupRequest: |it| { "group": it.group };
     AddGroupRequest: |it| { "group": it.group };
+    DropGroupRequest: |it| { "group": it.group, "lose_data": given(it.lose_data), "dry_run": given(it.dry_run) };
     RemoveGroupRequest: |it| { "group": it.group, "cancel": given(it.cancel), "retry_window_ms": it.retry_window_ms };
     ChangeMembersRequest: |it| {
         "group": it.group,

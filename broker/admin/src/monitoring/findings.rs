@@ -282,7 +282,14 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::GroupMissing => (
             format!("Broker group {group} is a part of the cluster, but node {node} does not know it."),
-            "Put it back into the configuration. `ledgermq admin cluster remove-group` removes a group.".to_owned(),
+            format!(
+                "Put it back into the configuration. If it is gone for good, run `ledgermq admin cluster remove-group \
+                 {group} --dead`."
+            ),
+        ),
+        Problem::GroupUnlisted => (
+            format!("Node {node} has broker group {group} in its configuration, but the cluster does not, so it stands by."),
+            format!("Run `ledgermq admin cluster add-group {group}`, or delete it from that configuration."),
         ),
         Problem::GroupLeaving => (
             format!("Broker group {group} is being removed."),

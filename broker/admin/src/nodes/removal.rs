@@ -1,13 +1,21 @@
 //! Begins, cancels and shows the removal of a broker group. The leader of that group carries it out.
 
+use std::time::Duration;
+
 use ledgermq_common::GroupName;
 use ledgermq_common::features::DIRECTORY;
 use ledgermq_common::limits::MESSAGE_ID_WINDOW_MS;
+use ledgermq_common::names::excerpt;
+use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::removal_step::Kind;
 
 use crate::{Cluster, Error, Result};
+
+/// Longer than an election.
+const PROBE_TIME: Duration = Duration::from_secs(4);
+const TOPICS_LISTED_MAX: usize = 100;
 
 pub(crate) async fn remove(
     cluster: &Cluster,
@@ -35,6 +43,52 @@ pub(crate) async fn show(
     let Some(group) = present_group(cluster, &request.group).await? else { return Ok(removed()) };
     let shown = step(cluster, &group, Kind::Show(request)).await;
     if shown.is_err() && cluster.edge().topology().is_removed(&group) { Ok(removed()) } else { shown }
+}
+
+/// Removes a group that has no leader, and so cannot take part in its removal.
+pub(crate) async fn drop_dead(
+    cluster: &Cluster,
+    request: wire::DropGroupRequest,
+) -> Result<wire::DroppedGroup> {
+    let (cluster, name) = (&cluster.as_node(), &request.group);
+    let (metadata, context) = (cluster.edge().metadata(), cluster.context());
+    let list = metadata.listed_groups(context).await?;
+    let Some(record) = list.groups.iter().find(|of| of.name == *name) else {
+        return Err(Error::failed_precondition(format!(
+            "the directory does not list broker group {}; delete it from the configurations that have it",
+            excerpt(name)
+        )));
+    };
+    if record.state() == wire::GroupState::Removed {
+        return Ok(wire::DroppedGroup { is_dropped: true, ..Default::default() });
+    }
+    if list.groups.first() == Some(record) {
+        return Err(Error::failed_precondition(format!(
+            "{name} is the home group, which stores the directory"
+        )));
+    }
+    if let Ok(group) = cluster.group(name) {
+        let probe = cluster.with_context(CallContext::internal(PROBE_TIME));
+        if metadata.histories(probe.context(), &group).await.is_ok() {
+            return Err(Error::failed_precondition(format!(
+                "broker group {name} has a leader; remove it without --dead, which loses nothing"
+            )));
+        }
+    }
+    let mut topics = metadata.topics_of_group(context, record.id).await?;
+    let topic_count = topics.len() as u64;
+    topics.truncate(TOPICS_LISTED_MAX);
+    if !request.dry_run {
+        if topic_count > 0 && !request.lose_data {
+            return Err(Error::failed_precondition(format!(
+                "broker group {name} has queues of {topic_count} topics, such as \"{}\", whose messages there would be \
+                 lost; recover or restore it, or accept the loss with --lose-data",
+                excerpt(&topics[0])
+            )));
+        }
+        metadata.drop_group(context, record.id).await?;
+    }
+    Ok(wire::DroppedGroup { is_dropped: !request.dry_run, topics, topic_count })
 }
 
 /// `None` if it has been removed.

@@ -96,26 +96,38 @@ impl Metadata {
     ) -> Result<BTreeSet<String>, Refused> {
         let mut names = BTreeSet::new();
         for group in groups {
-            let mut next = Some(String::new());
-            while let Some(after) = next.take() {
-                let show = ShowProgress {
-                    consumer_group: String::new(),
-                    topic: topic.to_string(),
-                    after,
-                    with_subscribers: true,
-                };
-                let request = GroupRequest::Operation(GroupOperation {
-                    operation: Some(Operation::ShowProgress(show)),
-                });
-                match self.router.call(group, context, &request).await? {
-                    GroupResponse::Operation(GroupOperationResult {
-                        result: Some(Answered::Progress(page)),
-                    }) => {
-                        names.extend(page.queues.into_iter().map(|queue| queue.consumer_group));
-                        next = Some(page.next).filter(|next| !next.is_empty());
+            names.extend(self.subscribers_in(context, group, topic.as_str()).await?.into_values().flatten());
+        }
+        Ok(names)
+    }
+
+    /// The same in one broker group, by topic; of all topics if `topic` is empty. For those, a leader below feature
+    /// level 5 leaves out the consumer groups that have consumed nothing.
+    pub async fn subscribers_in(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+        topic: &str,
+    ) -> Result<std::collections::BTreeMap<String, BTreeSet<String>>, Refused> {
+        let (mut names, mut next) =
+            (std::collections::BTreeMap::<_, BTreeSet<_>>::new(), Some(String::new()));
+        while let Some(after) = next.take() {
+            let show = ShowProgress {
+                consumer_group: String::new(),
+                topic: topic.to_owned(),
+                after,
+                with_subscribers: true,
+            };
+            let request =
+                GroupRequest::Operation(GroupOperation { operation: Some(Operation::ShowProgress(show)) });
+            match self.router.call(group, context, &request).await? {
+                GroupResponse::Operation(GroupOperationResult { result: Some(Answered::Progress(page)) }) => {
+                    for queue in page.queues {
+                        names.entry(queue.topic).or_default().insert(queue.consumer_group);
                     }
-                    other => return Err(other.into_error(group)),
+                    next = Some(page.next).filter(|next| !next.is_empty());
                 }
+                other => return Err(other.into_error(group)),
             }
         }
         Ok(names)

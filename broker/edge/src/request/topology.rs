@@ -23,6 +23,11 @@ pub trait Topology: Send + Sync + 'static {
         None
     }
 
+    /// Whether `add-group` has made the group a part of the cluster. Otherwise only a configuration may have it.
+    fn is_added(&self, _group: &GroupName) -> bool {
+        true
+    }
+
     /// Whether the directory says that the group was removed from the cluster.
     fn is_removed(&self, _group: &GroupName) -> bool {
         false

@@ -52,6 +52,8 @@ impl AtLeader for AddGroupRequest {
         if !group.has_begun() {
             return Err(Error::aborted("the group has not chosen its feature level yet; retry"));
         }
+        // If the configuration lacks `standby`, only the directory says that the group is new.
+        rosters::exchange(node).await;
         rosters::take_from_state(node, group);
         let first = roster::of_nodes(1, node.map().nodes_of(group.id()));
         let members: Vec<u64> = first.nodes.iter().map(|member| member.id).collect();

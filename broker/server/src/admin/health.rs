@@ -49,6 +49,12 @@ pub fn findings(node: &Node) -> Vec<Finding> {
     findings.extend(pause_ms.map(|count| Finding { count, ..of_node(Problem::TimeJumped) }));
     let differing = agreement.differing_settings().into_iter();
     findings.extend(differing.map(|detail| Finding { detail, ..of_node(Problem::SettingDiffers) }));
+    let map = node.map();
+    findings.extend(
+        map.missing_groups().map(|of| Finding { group: of.name.clone(), ..of_node(Problem::GroupMissing) }),
+    );
+    let unlisted = node.config().groups.iter().filter(|of| !of.standby && map.known.is_unlisted(of.id));
+    findings.extend(unlisted.map(|of| Finding { group: of.name.clone(), ..of_node(Problem::GroupUnlisted) }));
     for (group, reason) in node.closed_groups() {
         findings.push(of_replica(Problem::ReplicaClosed, &group, reason.to_string()));
     }
@@ -60,11 +66,6 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.extend(paths.map(|path| of_replica(Problem::LogDiverged, &group, path)));
     }
     for hosted in node.hosted_groups() {
-        let listed = crate::execution::group_list(hosted.state()).groups.into_iter();
-        let active =
-            listed.filter(|of| hosted.leads() && of.state() < ledgermq_proto::admin::GroupState::Drained);
-        let missing = active.filter(|of| !node.map().view.groups.contains_key(of.name.as_str()));
-        findings.extend(missing.map(|of| Finding { group: of.name, ..of_node(Problem::GroupMissing) }));
         let problem = hosted.group().history_problem().or_else(|| hosted.group().foreign_members());
         findings.extend(problem.map(|problem| of_replica(Problem::HistoryConflict, hosted.name(), problem)));
         if hosted.leads() {

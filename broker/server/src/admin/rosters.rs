@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::GroupId;
+use ledgermq_edge::request::topology::home_of;
 use ledgermq_edge::routing::forward::channel::open_channel;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_client::AdminClient;
@@ -44,6 +45,7 @@ pub fn service(node: Arc<Node>) -> MapGossipServer<Gossip> {
 impl MapGossip for Gossip {
     async fn exchange(&self, request: Request<KnownGroups>) -> Result<Response<KnownGroups>, Status> {
         note_replicas(&self.0);
+        take_directory(&self.0);
         self.0.maps().merge(request.into_inner(), Report::Unsolicited);
         Ok(Response::new(self.0.maps().report()))
     }
@@ -51,6 +53,15 @@ impl MapGossip for Gossip {
 
 fn note_replicas(node: &Node) {
     node.hosted_groups().for_each(|hosted| node.maps().note_replica(hosted.id(), hosted.group().identity()));
+}
+
+/// From the home group, if this node leads it.
+pub fn take_directory(node: &Node) {
+    let map = node.map();
+    let home = home_of(&map.view).filter(|_| !map.lacks_home()).map(|home| home.id);
+    let led = node.hosted_groups().find(|hosted| Some(hosted.id()) == home && hosted.leads());
+    led.iter().for_each(|home| node.maps().learn_directory(crate::execution::group_list(home.state())));
+    node.maps().set_leads_home(led.is_some());
 }
 
 /// Whether the state has the roster that made this replica the only voter. It then need not wait for the members
@@ -69,6 +80,7 @@ pub async fn keep_current(node: Arc<Node>) {
     let (mut told, mut saved) = (None, 0);
     for look in 0u64.. {
         note_replicas(&node);
+        take_directory(&node);
         node.hosted_groups()
             .filter(|hosted| hosted.leads() || has_shrunk_to_itself(hosted))
             .for_each(|hosted| take_from_state(&node, &hosted));
@@ -98,7 +110,7 @@ pub async fn keep_current(node: Arc<Node>) {
             }
         }
         let may_change = !map.known.rosters.is_empty()
-            || map.known.directory.is_some()
+            || map.known.removed().next().is_some()
             || map.nodes.iter().any(|entry| !entry.zone.is_empty())
             || map.groups.iter().any(|group| group.standby || !group.members.contains(&node.id().get()));
         if told.replace(version) != Some(version)

@@ -6,17 +6,17 @@
 //!
 //! | Group | Raised by |
 //! |---|---|
-//! | new: its replicas began with empty directories and no command is applied | its first leader, before any request is served, to the newest level that all members know, and no higher than the cluster's other groups: a new group must not close their way back |
+//! | new: it has an identity or began with empty directories, and no command is applied | its first leader, before any request is served, to the newest level that all members know, and no higher than the cluster's other groups: a new group must not close their way back |
 //! | every other | an operator, once the way back to the older program may close: `admin cluster upgrade` |
 //!
 //! | Found | What comes of it |
 //! |---|---|
-//! | a member of a new group does not answer | it is asked again for [`BEGINS_WITHIN`], while requests wait; then the group begins at the first level, and its leader's log says so |
+//! | a member of a new group does not answer | it is asked again for [`BEGINS_WITHIN`], while requests wait; then the group begins at the level of the others |
 //! | an operator's upgrade: a member does not answer, or knows less than another one | FAILED_PRECONDITION with the names of these nodes, nothing proposed |
 //! | a node of commit bee1e8e asks | it is told level 1 at most (`ledgermq_grpc::admin`): that release starts a new group at level 0 unless all members name the same level |
 //! | every member knows what the group has already | done |
 //! | the leader runs a release that has no levels | FAILED_PRECONDITION, nothing proposed |
-//! | all nodes of a new group are started again before the first command | it is taken for an old one, and stays at the first level until an operator raises it |
+//! | all nodes of a new group are started again before the first command | it is still new |
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -90,17 +90,14 @@ pub async fn begin_at_newest_level(hosted: Weak<HostedGroup>, node: Weak<Node>) 
                 return;
             }
             if is_leader {
+                // The other groups of a new cluster wait for this.
+                super::rosters::take_directory(&node);
                 let since = *leads_since.get_or_insert_with(Instant::now);
                 match initial_level(&node, &hosted, since.elapsed() >= BEGINS_WITHIN).await {
                     Ok(FeatureLevel::FIRST) => return hosted.begin(),
                     Ok(level) if raise(&hosted, level).await.is_ok() => return hosted.begin(),
-                    // The next leader does it.
-                    Ok(_) => {}
-                    Err(reason) if since.elapsed() >= BEGINS_WITHIN => {
-                        tracing::warn!("{}", stays(&hosted, FeatureLevel::FIRST, &reason));
-                        hosted.begin();
-                    }
-                    Err(_) => {}
+                    // The next round or the next leader does it.
+                    Ok(_) | Err(_) => {}
                 }
             } else {
                 leads_since = None;
@@ -120,9 +117,13 @@ async fn initial_level(
     hosted: &HostedGroup,
     is_overdue: bool,
 ) -> Result<FeatureLevel, String> {
-    let members = status::members(node, hosted.id()).await;
-    if let Some(silent) = members.iter().find(|member| !member.reachable) {
+    let mut members = status::members(node, hosted.id()).await;
+    if let Some(silent) = members.iter().find(|member| !member.reachable).filter(|_| !is_overdue) {
         return Err(format!("node {} does not respond", silent.node));
+    }
+    members.retain(|member| member.reachable);
+    if members.len() * 2 <= hosted.group().status().voters.len() {
+        return Err("no majority responds".to_owned());
     }
     let known = members.iter().map(|member| member.knows_feature_level).min().unwrap_or_default();
     let map = node.map();

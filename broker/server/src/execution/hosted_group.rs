@@ -228,7 +228,9 @@ impl Ended {
 impl HostedGroup {
     pub fn new(parts: Parts) -> Arc<Self> {
         let raft_leadership = parts.group.leadership();
-        let begins = watch::Sender::new(parts.group.was_blank());
+        // A group that has an identity was created by a release with feature levels.
+        let has_identity = parts.group.identity().is_some_and(|identity| identity.id != 0);
+        let begins = watch::Sender::new(parts.group.was_blank() || has_identity);
         let (announce, leadership) = watch::channel(for_edge(*raft_leadership.borrow()));
         let hosted = Arc::new(Self {
             id: parts.group.id(),

@@ -3,6 +3,8 @@
 //! The difference of both offsets, over all queues of a topic, is what `lag` counts for a group that consumes
 //! by offsets. One that consumes by leases may have consumed messages behind its offset.
 
+use std::collections::BTreeSet;
+
 use hashbrown::HashMap;
 use ledgermq_common::{QueueId, QueueOffset, ResetMark};
 use ledgermq_proto::admin as wire;
@@ -54,8 +56,11 @@ pub fn show(hosted: &HostedGroup, request: &wire::ShowProgress) -> wire::Progres
         let ids = state.topics_with_offsets(group.id).into_iter();
         let mut topics: Vec<TopicView> = ids.filter_map(|id| state.topic_by_id(id)).collect();
         topics.retain(|topic| request.topic.is_empty() || topic.name == request.topic);
-        if topics.is_empty() && request.with_subscribers && subscribes(hosted, &group, &request.topic) {
-            topics.extend(state.topic(&request.topic));
+        if request.with_subscribers {
+            let mut wanted = subscribed_topics(hosted, &group);
+            wanted.retain(|name| request.topic.is_empty() || *name == request.topic);
+            topics.iter().for_each(|topic| _ = wanted.remove(&topic.name));
+            topics.extend(wanted.iter().filter_map(|name| state.topic(name)));
         }
         for topic in topics {
             page.queues.extend(of_topic(hosted, &group, &topic));
@@ -64,9 +69,9 @@ pub fn show(hosted: &HostedGroup, request: &wire::ShowProgress) -> wire::Progres
     page
 }
 
-fn subscribes(hosted: &HostedGroup, group: &ConsumerGroupView, topic: &str) -> bool {
-    let members = hosted.state.members(group.id);
-    members.iter().flat_map(|joined| &joined.member.subscriptions).any(|wanted| wanted.topic == topic)
+fn subscribed_topics(hosted: &HostedGroup, group: &ConsumerGroupView) -> BTreeSet<String> {
+    let members = hosted.state.members(group.id).into_iter();
+    members.flat_map(|joined| joined.member.subscriptions).map(|wanted| wanted.topic).collect()
 }
 
 fn of_topic(

@@ -135,6 +135,12 @@ fn reasons_not_ready(node: &Node) -> Vec<String> {
     }
     // A group that stands by serves nobody, and has no leader until its last member was restarted with it.
     let map = node.map();
+    if let Some(home) = map.missing_groups().next().filter(|_| map.lacks_home()) {
+        reasons.push(format!(
+            "the configuration lacks group {}, which stores the directory; put it back",
+            home.name
+        ));
+    }
     for hosted in node.hosted_groups().filter(|hosted| map.view.groups.contains_key(hosted.name())) {
         let name = hosted.name();
         let status = hosted.group().status();

@@ -1,6 +1,7 @@
 //! Which nodes and broker groups the cluster has, as far as this node has heard.
 //!
-//! The configuration says it until a group has a *roster* in its log. Nodes pass rosters on to each other
+//! The directory says which groups are in service; another one in the configuration stands by. The configuration
+//! names the members until a group has a *roster* in its log. Nodes pass rosters on to each other
 //! (`admin::rosters`), and within one group identity the higher version counts (`known_groups`). The address of a
 //! node that the configuration names is always the configuration's, so that a machine can move. A zone is what the
 //! node itself has reported, and otherwise the configuration's.
@@ -31,8 +32,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ledgermq_common::{GroupId, GroupName, NodeId};
-use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView};
-use ledgermq_proto::admin::{GroupList, NodeAddresses, Roster, Rosters};
+use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView, home_of};
+use ledgermq_proto::admin::{GroupList, GroupRecord, NodeAddresses, Roster, Rosters};
 use ledgermq_proto::forward::KnownGroups;
 use ledgermq_proto::raft::GroupIdentity;
 use ledgermq_raft_store::Member;
@@ -68,6 +69,9 @@ pub struct MapKeeper {
     saving: Mutex<()>,
     /// The node started without data, and has not heard from another node since.
     is_unconfirmed: AtomicBool,
+    /// This node has heard the list of the directory from its leader, or leads it.
+    has_heard_home: AtomicBool,
+    leads_home: AtomicBool,
 }
 
 impl ClusterMap {
@@ -100,6 +104,7 @@ impl ClusterMap {
             }
         }
         let were_members = &members_of(&config.groups) | &members_of(&groups);
+        groups.iter_mut().filter(|group| known.is_unlisted(group.id)).for_each(|group| group.standby = true);
         // A replica of a removed group keeps running, hidden, until the configuration no longer has it.
         for removed in known.removed() {
             groups.retain(|group| {
@@ -118,6 +123,16 @@ impl ClusterMap {
 
     pub fn node(&self, id: u64) -> Option<&NodeEntry> {
         self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// The groups of the directory that this node cannot reach, because its configuration lacks them.
+    pub fn missing_groups(&self) -> impl Iterator<Item = &GroupRecord> {
+        self.known.listed().filter(|listed| !self.view.groups.contains_key(listed.name.as_str()))
+    }
+
+    /// Without the home group, this node would take another one for it.
+    pub fn lacks_home(&self) -> bool {
+        self.known.listed().next().is_some_and(|home| !self.view.groups.contains_key(home.name.as_str()))
     }
 
     /// Empty if the node has none, or if it is not known.
@@ -173,6 +188,8 @@ impl MapKeeper {
             copy: None,
             saving: Mutex::default(),
             is_unconfirmed: AtomicBool::new(false),
+            has_heard_home: AtomicBool::new(false),
+            leads_home: AtomicBool::new(false),
         };
         match fs::read(keeper.file()).map(|bytes| decode(&bytes)) {
             Ok(Some(stored)) => keeper.resume(stored),
@@ -316,6 +333,37 @@ impl MapKeeper {
         self.update(|known, _| known.take_directory(list));
     }
 
+    /// Call it after [`Self::learn_directory`].
+    pub fn set_leads_home(&self, leads: bool) {
+        self.has_heard_home.fetch_or(leads, Ordering::Relaxed);
+        if !self.leads_home.swap(leads, Ordering::Relaxed) && leads {
+            self.changes.send_modify(|changes| *changes += 1);
+        }
+    }
+
+    /// Whether [`Self::bootstrap_veto`] can ever have a reason.
+    pub fn has_several_groups(&self) -> bool {
+        let map = self.map();
+        map.groups.len().max(map.known.listed().count()) > 1
+    }
+
+    /// Why empty members must not create this group by themselves.
+    pub fn bootstrap_veto(&self, group: GroupId) -> Option<String> {
+        // First, because the list arrives before it.
+        let has_heard_home = self.has_heard_home.load(Ordering::Relaxed);
+        let map = self.map();
+        // All listed groups have responded to an import.
+        let is_imported = map.known.directory.as_ref().is_some_and(|list| list.imported != 0);
+        if is_imported && map.known.listed().any(|listed| listed.id == group.get()) {
+            return Some("the directory of the cluster lists the group".to_owned());
+        }
+        let home = home_of(&map.view).filter(|home| home.id != group && !has_heard_home)?;
+        Some(format!(
+            "only the leader of {}, which has not responded yet, knows whether the group existed",
+            home.name
+        ))
+    }
+
     /// Until another node reports, the map may lack groups that were added to the cluster.
     pub fn set_unconfirmed(&self, is_unconfirmed: bool) {
         if self.is_unconfirmed.swap(is_unconfirmed, Ordering::Relaxed) != is_unconfirmed {
@@ -334,6 +382,7 @@ impl MapKeeper {
 
     /// Takes what is new in the report of another node, unless that node belongs to another cluster.
     pub fn merge(&self, told: KnownGroups, report: Report<'_>) {
+        let mut is_from_home = false;
         self.update(|known, map| {
             if told.cluster != self.config.cluster.name || !known.merge_identities(&told, report) {
                 return;
@@ -341,6 +390,8 @@ impl MapKeeper {
             if self.is_unconfirmed.swap(false, Ordering::Relaxed) {
                 self.changes.send_modify(|changes| *changes += 1);
             }
+            // An older release cannot tell, and must not hold a new group up.
+            is_from_home = told.leads_home.unwrap_or(true);
             if let Some(list) = told.directory.clone() {
                 known.take_directory(list);
             }
@@ -359,10 +410,13 @@ impl MapKeeper {
                 }
             }
         });
+        self.has_heard_home.fetch_or(is_from_home, Ordering::Relaxed);
     }
 
     pub fn report(&self) -> KnownGroups {
-        let (mut report, own) = (self.map().known.to_wire(&self.config.cluster.name), self.config.zone());
+        let leads_home = Some(self.leads_home.load(Ordering::Relaxed));
+        let (report, own) = (self.map().known.to_wire(&self.config.cluster.name), self.config.zone());
+        let mut report = KnownGroups { leads_home, ..report };
         report.sender = self.config.node.id;
         report.zones.extend((!own.is_empty()).then(|| (report.sender, own.to_owned())));
         report

@@ -8,6 +8,7 @@ use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_common::{GroupId, GroupName, NodeId};
 use ledgermq_edge::policy::quotas::Quotas;
 use ledgermq_peers::PeerTls;
+use ledgermq_raft_store::group::Veto;
 use ledgermq_raft_store::io::{Disk, RealDisk};
 use ledgermq_raft_store::store::{StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{Environment, Group, GroupConfig, Member, Retention, StartOptions, Timings};
@@ -132,7 +133,7 @@ pub async fn open(
     let configured = config.nodes.iter().filter(|node| entry.members.contains(&node.id));
     let options = StartOptions {
         auto_bootstrap: config.cluster.auto_bootstrap,
-        veto: shared.archive.as_ref().map(|archive| archive.reset(id)),
+        veto: veto(shared, id),
         started_at: SystemClock.now(),
         configured: configured
             .map(|node| Member { node: NodeId(node.id), peer_addr: node.peer.clone() })
@@ -184,6 +185,18 @@ pub async fn open(
         metrics: Arc::clone(&shared.metrics),
         stopping: shared.stopping.clone(),
     }))
+}
+
+/// The archive or the directory may show that an empty group had data.
+fn veto(shared: &Shared, group: GroupId) -> Option<Veto> {
+    let of_archive = shared.archive.as_ref().map(|archive| archive.reset(group));
+    let maps = shared.maps.has_several_groups().then(|| Arc::clone(&shared.maps));
+    (of_archive.is_some() || maps.is_some()).then(|| {
+        Veto(Arc::new(move || {
+            let of_archive = of_archive.as_ref().and_then(|veto| veto.borrow().clone());
+            of_archive.or_else(|| maps.as_ref()?.bootstrap_veto(group))
+        }))
+    })
 }
 
 /// An error and what caused it, on one line.

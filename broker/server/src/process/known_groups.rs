@@ -39,7 +39,7 @@ pub struct Knowledge {
     /// Ordered by group id.
     pub rosters: Vec<Roster>,
     pub identities: BTreeMap<u32, (GroupIdentity, Source)>,
-    /// The newest list of the directory, once it has a removed group.
+    /// The newest list of the directory.
     pub directory: Option<GroupList>,
     /// The zones that the nodes have reported, by node id. An empty one was withdrawn.
     pub zones: BTreeMap<u64, String>,
@@ -69,6 +69,7 @@ impl Knowledge {
             directory: self.directory.clone(),
             zones: self.zones.clone(),
             sender: 0,
+            leads_home: None,
         }
     }
 
@@ -91,9 +92,24 @@ impl Knowledge {
             .filter(|group| group.state() == GroupState::Removed)
     }
 
+    /// The groups that the directory has in service.
+    pub fn listed(&self) -> impl Iterator<Item = &GroupRecord> {
+        self.directory
+            .iter()
+            .flat_map(|list| &list.groups)
+            .filter(|group| group.state() < GroupState::Drained)
+    }
+
+    /// Whether only a configuration has the group. Its first roster lists it.
+    pub fn is_unlisted(&self, group: u32) -> bool {
+        self.roster(group).is_none()
+            && self.directory.as_ref().is_some_and(|list| list.groups.iter().all(|of| of.id != group))
+    }
+
     pub fn take_directory(&mut self, list: GroupList) {
-        let has_removed = || list.groups.iter().any(|group| group.state() == GroupState::Removed);
-        if self.directory.as_ref().map_or_else(has_removed, |known| known.revision < list.revision) {
+        if !list.groups.is_empty()
+            && self.directory.as_ref().is_none_or(|known| known.revision < list.revision)
+        {
             self.directory = Some(list);
         }
     }

@@ -34,7 +34,12 @@ impl BrokerTopology {
 impl Topology for BrokerTopology {
     fn cluster(&self) -> Option<Arc<ClusterView>> {
         let is_known = !self.maps.is_unconfirmed() || self.executor.groups().any(|hosted| hosted.leads());
-        is_known.then(|| Arc::clone(&self.maps.map().view))
+        let map = self.maps.map();
+        (is_known && !map.lacks_home()).then(|| Arc::clone(&map.view))
+    }
+
+    fn is_added(&self, group: &GroupName) -> bool {
+        self.maps.map().known.rosters.iter().any(|roster| roster.group == group.as_str())
     }
 
     fn is_removed(&self, group: &GroupName) -> bool {

@@ -69,3 +69,19 @@ impl BrokerState {
         self.applied_state().forbidden_topics.get(&group).is_some_and(|topics| topics.contains(topic))
     }
 }
+
+impl BrokerState {
+    /// The first `max` consumer groups from `from` on, each with whether it is automatic and its forbidden topics.
+    pub fn consumer_group_traits(
+        &self,
+        from: ConsumerGroupId,
+        max: usize,
+    ) -> Vec<(ConsumerGroupId, String, bool, Vec<String>)> {
+        let applied = self.applied_state();
+        let groups = applied.consumer_groups.range(from..).take(max).map(|(id, group)| {
+            let forbidden = applied.forbidden_topics.get(id).into_iter().flatten().cloned().collect();
+            (*id, group.name.clone(), applied.auto_created.contains(id), forbidden)
+        });
+        groups.collect()
+    }
+}

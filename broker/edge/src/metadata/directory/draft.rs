@@ -117,7 +117,15 @@ impl Metadata {
     ) -> Result<Draft<'a>, Refused> {
         let lock = timeout_at(answer_by(context), self.drafts.lock_of(&subject).lock_owned()).await;
         let _lock = lock.map_err(|_| CallFailed::DeadlinePassed)?;
-        let listing = self.settled_listing(context, &subject).await?;
+        let mut listing = self.settled_listing(context, &subject).await?;
+        // A directory that is in use without a list belongs to a cluster with one group.
+        if listing.page.is_supported
+            && listing.groups.groups.is_empty()
+            && listing.cluster.groups.len() > 1
+            && Box::pin(self.list_groups(context, false)).await?.is_some()
+        {
+            listing = self.settled_listing(context, &subject).await?;
+        }
         let count = self.drafts.count.load(Ordering::Relaxed);
         let requester = format!("{:?} {} {}", context.peer, context.client_id, self.router.now().get());
         Ok(Draft {

@@ -4,39 +4,51 @@
 //! joining ─► active ◄─► draining ─► drained ─► removed
 //! ```
 //!
+//! The first list has the configured groups of a new or upgraded cluster. Afterwards only `add-group` lists one.
 //! A removed group stays in the list, so its id and its name are never used again. Its members are not listed: each
 //! group stores its own roster (ADR 0036).
 
 use ledgermq_common::GroupName;
-use ledgermq_proto::admin::directory_operation::{Kind, Read};
-use ledgermq_proto::admin::{GroupList, GroupRecord, GroupState};
+use ledgermq_proto::admin::directory_operation::{Kind, Read, ReadTopicsOf};
+use ledgermq_proto::admin::{ConsumerGroupTraits, GroupList, GroupRecord, GroupState};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Listing;
 use crate::metadata::Metadata;
-use crate::request::topology::ClusterView;
+use crate::request::topology::{ClusterView, home_of};
 use crate::request::{CallContext, Code, Refused};
 
-/// The records with the groups of `cluster` added. With `prunes`, those that `cluster` lacks are left out.
-fn with_groups_of(cluster: &ClusterView, list: &GroupList, prunes: bool) -> Vec<GroupRecord> {
-    let mut records = list.groups.clone();
-    let state = if records.is_empty() { GroupState::Active } else { GroupState::Joining };
-    records.retain(|of| {
-        !prunes || of.state() >= GroupState::Drained || cluster.groups.contains_key(of.name.as_str())
-    });
-    for group in cluster.groups.values() {
-        if records.iter().all(|record| record.id != group.id.get()) {
-            records.push(GroupRecord {
-                id: group.id.get(),
-                name: group.name.to_string(),
-                state: state.into(),
-            });
-        }
-    }
-    records.sort_by_key(|record| record.id);
-    records
-}
-
 impl Metadata {
+    /// The records with the added groups of `cluster`. With `prunes`, those that `cluster` lacks are left out.
+    fn with_groups_of(
+        &self,
+        cluster: &ClusterView,
+        list: &GroupList,
+        is_in_use: bool,
+        prunes: bool,
+    ) -> Vec<GroupRecord> {
+        let (mut records, home) = (list.groups.clone(), home_of(cluster).map(|home| home.id));
+        records.retain(|of| {
+            !prunes || of.state() >= GroupState::Drained || cluster.groups.contains_key(of.name.as_str())
+        });
+        for group in
+            cluster.groups.values().filter(|group| list.groups.iter().all(|of| of.id != group.id.get()))
+        {
+            // Earlier releases used the directory without a list while the cluster had one group.
+            let is_first = list.groups.is_empty() && (!is_in_use || Some(group.id) == home);
+            if is_first || self.router.topology().is_added(&group.name) {
+                let state = if is_first { GroupState::Active } else { GroupState::Joining };
+                records.push(GroupRecord {
+                    id: group.id.get(),
+                    name: group.name.to_string(),
+                    state: state.into(),
+                });
+            }
+        }
+        records.sort_by_key(|record| record.id);
+        records
+    }
+
     /// Changes when a broker group is added, drained, restored or recovered. Never 0.
     pub(super) fn identities_hash(&self, cluster: &ClusterView, list: &GroupList) -> u64 {
         let has_left =
@@ -51,13 +63,12 @@ impl Metadata {
     pub fn is_settled(&self, list: &GroupList) -> bool {
         let Some(cluster) = self.router.topology().cluster() else { return true };
         let is_changing = |of: &GroupRecord| matches!(of.state(), GroupState::Joining | GroupState::Drained);
-        (cluster.groups.len() == 1 && list.groups.is_empty())
-            || (with_groups_of(&cluster, list, true) == list.groups
-                && !list.groups.iter().any(is_changing)
-                && list.imported == self.identities_hash(&cluster, list))
+        self.with_groups_of(&cluster, list, true, true) == list.groups
+            && !list.groups.iter().any(is_changing)
+            && list.imported == self.identities_hash(&cluster, list)
     }
 
-    /// Adds the broker groups that this node knows to the directory. Returns `None` below its feature level.
+    /// Lists the added broker groups that this node knows. Returns `None` below its feature level.
     ///
     /// Only the leader of the home group `prunes` the others, and only those that a restore left out. That
     /// deletes nothing: such a group is imported again if it returns.
@@ -66,8 +77,8 @@ impl Metadata {
         context: &CallContext,
         prunes: bool,
     ) -> Result<Option<GroupList>, Refused> {
-        self.change_groups(context, &|cluster, list| {
-            list.groups = with_groups_of(cluster, list, prunes);
+        self.change_groups(context, &|listing, list| {
+            list.groups = self.with_groups_of(&listing.cluster, list, listing.page.is_in_use, prunes);
             Ok(())
         })
         .await
@@ -82,8 +93,8 @@ impl Metadata {
     ) -> Result<(), Refused> {
         let rejected =
             |why: &str| Refused::new(Code::PreconditionFailed, format!("broker group {group} {why}"));
-        let change = |cluster: &ClusterView, list: &mut GroupList| {
-            list.groups = with_groups_of(cluster, list, false);
+        let change = |listing: &Listing, list: &mut GroupList| {
+            list.groups = self.with_groups_of(&listing.cluster, list, listing.page.is_in_use, false);
             let record = list.groups.iter_mut().find(|record| record.name == group.as_str());
             let record = record.ok_or_else(|| rejected("is not a part of the cluster"))?;
             match (record.state(), state) {
@@ -118,7 +129,7 @@ impl Metadata {
 
     /// Makes a joining broker group active.
     pub async fn activate_group(&self, context: &CallContext, group: &GroupName) -> Result<(), Refused> {
-        let change = |_: &ClusterView, list: &mut GroupList| {
+        let change = |_: &Listing, list: &mut GroupList| {
             let joining = list
                 .groups
                 .iter_mut()
@@ -127,6 +138,63 @@ impl Metadata {
             Ok(())
         };
         self.change_groups(context, &change).await.map(drop)
+    }
+
+    /// The list as it is, also if this node does not know all of its groups.
+    pub async fn listed_groups(&self, context: &CallContext) -> Result<GroupList, Refused> {
+        Ok(self.directory_call(context, Kind::Read(Read::default())).await?.groups)
+    }
+
+    /// The topics that have queues in a broker group. It need not respond.
+    pub async fn topics_of_group(&self, context: &CallContext, group: u32) -> Result<Vec<String>, Refused> {
+        let (mut topics, mut next) = (Vec::new(), Some(0));
+        while let Some(from) = next {
+            let page =
+                self.directory_call(context, Kind::ReadTopicsOf(ReadTopicsOf { group, from })).await?.page;
+            if !page.is_supported {
+                let why = "the leader of the home group runs an older release; upgrade all brokers";
+                return Err(Refused::new(Code::PreconditionFailed, why));
+            }
+            topics.extend(page.topics);
+            next = page.next;
+        }
+        topics.sort_unstable();
+        topics.dedup();
+        Ok(topics)
+    }
+
+    /// Marks a group as removed without its consent. The next import detaches it from its topics.
+    pub async fn drop_group(&self, context: &CallContext, group: u32) -> Result<(), Refused> {
+        let change = |_: &Listing, list: &mut GroupList| {
+            let dropped =
+                list.groups.iter_mut().filter(|of| of.id == group && of.state() != GroupState::Removed);
+            for record in dropped {
+                record.set_state(GroupState::Removed);
+                // Not 0, which stands for a directory that was never complete.
+                list.imported = if list.imported == 0 { 0 } else { 2 };
+            }
+            Ok(())
+        };
+        self.change_groups(context, &change).await.map(drop)
+    }
+
+    /// The consumer groups of a broker group that are automatic or have forbidden topics. A leader of an older release
+    /// reports none.
+    pub async fn consumer_group_traits(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+    ) -> Result<Vec<ConsumerGroupTraits>, Refused> {
+        let (mut all, mut next) = (Vec::new(), Some(0));
+        while let Some(from) = next {
+            let page = self
+                .page_of(&context.by_this_node(), group, Kind::ReadTraits(from))
+                .await?
+                .unwrap_or_default();
+            all.extend(page.traits);
+            next = page.next;
+        }
+        Ok(all)
     }
 
     /// Stores the result of `change` until it changes nothing.
@@ -141,7 +209,7 @@ impl Metadata {
         }
         loop {
             let mut list = listing.groups.clone();
-            change(&listing.cluster, &mut list)?;
+            change(&listing, &mut list)?;
             if list == listing.groups {
                 return Ok(Some(list));
             }
@@ -150,4 +218,4 @@ impl Metadata {
     }
 }
 
-type ListChange<'a> = dyn Fn(&ClusterView, &mut GroupList) -> Result<(), Refused> + Sync + 'a;
+type ListChange<'a> = dyn Fn(&Listing, &mut GroupList) -> Result<(), Refused> + Sync + 'a;

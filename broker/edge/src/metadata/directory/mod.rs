@@ -57,7 +57,9 @@ pub(super) struct Listing {
 impl Listing {
     fn state_of(&self, group: &GroupName) -> GroupState {
         let record = self.groups.groups.iter().find(|record| record.name == group.as_str());
-        record.map_or(GroupState::Active, |record| record.state())
+        // A group that is only in this node's configuration gets nothing.
+        let unlisted = if self.groups.groups.is_empty() { GroupState::Active } else { GroupState::Removed };
+        record.map_or(unlisted, |record| record.state())
     }
 
     fn groups_before(&self, state: GroupState) -> Vec<GroupName> {

@@ -208,6 +208,12 @@ impl Metadata {
             return Box::pin(self.resize(context, &wire::topic(&subject.topic)?, resize)).await;
         }
         let (group, _, request) = wire::read_request(step.request.clone().unwrap_or_default())?;
+        if self.router.topology().is_removed(&group) {
+            return Err(Refused::new(
+                Code::PreconditionFailed,
+                format!("broker group {group} has been removed"),
+            ));
+        }
         self.call_step(context, &group, &request).await
     }
 

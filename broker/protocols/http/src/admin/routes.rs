@@ -141,6 +141,7 @@ routes! {
     GET "/v1/cluster/zones" show_zones;
     PUT "/v1/cluster/groups/{broker_group=group}" add_group;
     POST "/v1/cluster/groups/{broker_group=group}/removal" remove_group;
+    POST "/v1/cluster/groups/{broker_group=group}/drop" drop_group;
     GET "/v1/cluster/groups/{broker_group=group}/removal" show_group_removal;
     POST "/v1/cluster/groups/{broker_group=group}/transfer" transfer_leadership;
     POST "/v1/cluster/groups/{broker_group=group}/upgrade" upgrade_group;

@@ -12,16 +12,30 @@ use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::directory_operation::{Begin, Complete, Kind};
 use ledgermq_state::command::{BeginOperation, CompleteOperation, GroupList, GroupRecord, Subject};
-use ledgermq_state::{Answer, BrokerState, Command, OPEN_OPERATIONS_MAX, OpenOperation};
+use ledgermq_state::{
+    Answer, BrokerState, CatalogId, Command, ConsumerGroupId, OPEN_OPERATIONS_MAX, OpenOperation,
+};
 
 use super::catalog;
 use super::hosted_group::{Ended, HostedGroup, unexpected};
 
 const OPERATIONS_PER_PAGE: usize = 16;
+const NAMES_PER_PAGE: usize = 4_096;
+/// Each may have many forbidden topics.
+const TRAITS_PER_PAGE: usize = 256;
 const ERROR_CHARS_MAX: usize = 1_024;
 
 pub fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
-    matches!(operation.kind, Some(Kind::Read(_) | Kind::DescribeParts(_) | Kind::ReadHistories(_)))
+    matches!(
+        operation.kind,
+        Some(
+            Kind::Read(_)
+                | Kind::DescribeParts(_)
+                | Kind::ReadHistories(_)
+                | Kind::ReadTopicsOf(_)
+                | Kind::ReadTraits(_)
+        )
+    )
 }
 
 pub async fn execute(
@@ -51,6 +65,25 @@ pub async fn execute(
         Some(Kind::ReadHistories(_)) => {
             let histories = hosted.state.histories_of_offsets(hosted.id).into_iter().collect();
             Ok(wire::DirectoryPage { histories, ..wire::DirectoryPage::default() })
+        }
+        Some(Kind::ReadTopicsOf(of)) => {
+            let page = hosted.state.catalog_topics_from(CatalogId(of.from), NAMES_PER_PAGE + 1);
+            let next = page.get(NAMES_PER_PAGE).map(|(id, _)| id.get());
+            let entries = page.iter().map(|(_, topic)| &topic.entry);
+            let with_part = entries
+                .filter(|entry| entry.parts.iter().any(|part| part.group == of.group && part.queues > 0));
+            let topics = with_part.map(|entry| entry.name.clone()).collect();
+            Ok(wire::DirectoryPage { is_supported: true, topics, next, ..wire::DirectoryPage::default() })
+        }
+        Some(Kind::ReadTraits(from)) => {
+            let page = hosted.state.consumer_group_traits(ConsumerGroupId(*from), TRAITS_PER_PAGE + 1);
+            let next = page.get(TRAITS_PER_PAGE).map(|(id, ..)| id.get());
+            let traits =
+                page.into_iter().take(TRAITS_PER_PAGE).map(|(_, name, is_automatic, forbidden_topics)| {
+                    wire::ConsumerGroupTraits { name, is_automatic, forbidden_topics }
+                });
+            let traits = traits.filter(|of| of.is_automatic || !of.forbidden_topics.is_empty()).collect();
+            Ok(wire::DirectoryPage { traits, next, ..wire::DirectoryPage::default() })
         }
         Some(Kind::Stamp(_)) => Ok(wire::DirectoryPage::default()),
         None => {

@@ -25,6 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::execution::hosted_group::HostedGroup;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const BEGIN_POLL: Duration = Duration::from_millis(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -82,6 +83,10 @@ async fn resume(edge: Edge, subject: Subject) {
 
 async fn keep_groups(hosted: &HostedGroup, edge: &Edge) {
     while is_home(hosted, edge) != Some(false) {
+        // The list of a new cluster is due as soon as the group has its feature level.
+        while !hosted.has_begun() {
+            sleep(BEGIN_POLL).await;
+        }
         if is_ready(hosted)
             && !edge.metadata().is_settled(&super::group_list(&hosted.state))
             && let Err(error) = settle_groups(hosted, edge).await

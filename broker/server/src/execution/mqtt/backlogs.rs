@@ -133,7 +133,7 @@ async fn settle(
         if let Reply::Page(page) = edge.mqtt().call_devices(&group, &context, Request::Read(read)).await? {
             command.ends.insert(stream.id, page.end);
         }
-    } else if let Some(consumer_groups) = remaining_shares(hosted, closed).await {
+    } else if let Some(consumer_groups) = remaining_shares(hosted, std::slice::from_ref(closed)).await {
         let shares =
             Request::SharesFinished(request::SharesFinished { consumer_groups, topic_id, queue, end: *end });
         if edge.mqtt().call_devices(&group, &CallContext::internal(CALL_TIMEOUT), shares).await?
@@ -154,24 +154,22 @@ pub async fn readers_of(hosted: &HostedGroup, group: &str, topic: &str, ends: &[
             |stream| ClosedStream { stream, level: topic.to_owned(), end: u64::MAX, last_share: u64::MAX };
         streams.extend(binding.streams.iter().cloned().map(whole));
     }
-    let mut shares = BTreeSet::new();
-    for mut of in streams {
+    for of in &mut streams {
         of.end = of.end.min(ends.get(of.stream.queue as usize).copied().unwrap_or(0));
-        if of.stream.group == group && of.end > of.stream.first {
-            shares.extend(remaining_shares(hosted, &of).await?);
-        }
     }
-    Some(shares.into_iter().collect())
+    streams.retain(|of| of.stream.group == group && of.end > of.stream.first);
+    if streams.is_empty() { Some(Vec::new()) } else { remaining_shares(hosted, &streams).await }
 }
 
 /// The consumer groups of the shares that read the stream; `None` while a session is behind in it.
-async fn remaining_shares(hosted: &HostedGroup, closed: &ClosedStream) -> Option<Vec<String>> {
+async fn remaining_shares(hosted: &HostedGroup, streams: &[ClosedStream]) -> Option<Vec<String>> {
     let (mut after, mut shares) = (String::new(), BTreeSet::new());
     loop {
         let sessions = hosted.state.device_sessions("", &after, SESSIONS_AT_ONCE);
         let Some(last) = sessions.last() else { return Some(shares.into_iter().collect()) };
         after.clone_from(&last.client_id);
-        for session in sessions {
+        for (session, closed) in sessions.iter().flat_map(|of| streams.iter().map(move |closed| (of, closed)))
+        {
             if closed.is_whole()
                 && session.state.oldest_needed(&closed.stream).is_some_and(|at| at < closed.end)
             {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, TRACE_TOPIC, excerpt};
 use ledgermq_common::topic_config::RETENTION_WEEK;
 use ledgermq_common::topic_stamp::is_group_local;
-use ledgermq_common::{GroupName, QueueId};
+use ledgermq_common::{GroupName, QueueId, features};
 use ledgermq_edge::Edge;
 use ledgermq_edge::request::{CallFailed, Refused};
 use ledgermq_proto::admin as wire;
@@ -27,6 +27,8 @@ struct Survey<'a> {
     hosted: &'a HostedGroup,
     edge: &'a Edge,
     found: wire::GroupRemoval,
+    /// By broker group and topic. `None` for a group with an older member, which is asked for each topic.
+    subscribers: BTreeMap<GroupName, Option<BTreeMap<String, BTreeSet<String>>>>,
 }
 
 pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
@@ -35,6 +37,7 @@ pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
         hosted,
         edge,
         found: wire::GroupRemoval { stage: name_of(removal.stage), ..Default::default() },
+        subscribers: BTreeMap::new(),
     };
     if matches!(removal.stage, RemovalStage::Finishing | RemovalStage::Returning) {
         return Ok(survey.found);
@@ -122,6 +125,22 @@ impl Survey<'_> {
         Ok(())
     }
 
+    async fn subscribers_in(&mut self, group: &GroupName, topic: &str) -> Result<BTreeSet<String>, Refused> {
+        let (metadata, context) = (self.edge.metadata(), &context());
+        if !self.subscribers.contains_key(group) {
+            let all = match self.edge.router().all_know(context, group, features::SUBSCRIBER_LISTS).await? {
+                true => Some(metadata.subscribers_in(context, group, "").await?),
+                false => None,
+            };
+            self.subscribers.insert(group.clone(), all);
+        }
+        let found = match self.subscribers.get_mut(group) {
+            Some(Some(all)) => all.remove(topic),
+            _ => metadata.subscribers_in(context, group, topic).await?.remove(topic),
+        };
+        Ok(found.unwrap_or_default())
+    }
+
     async fn topic(&mut self, topic: &TopicView, readers: Readers) -> Result<(), Ended> {
         let (hosted, name) = (self.hosted, topic.name.as_str());
         let (state, parsed) = (&hosted.state, topic_name(name)?);
@@ -156,8 +175,10 @@ impl Survey<'_> {
                 "let it connect, or delete the session",
             );
         }
-        let mut subscribers: BTreeSet<String> =
-            self.edge.metadata().subscribers(&context(), &parsed, &groups).await?;
+        let mut subscribers = BTreeSet::new();
+        for group in &groups {
+            subscribers.extend(self.subscribers_in(group, name).await?);
+        }
         subscribers.extend(readers.shares);
         subscribers.remove(ledgermq_state::REDRIVE_CONSUMER_GROUP);
         let unread = letters_of.map_or(retained, |group| state.open_dead_letters(group));
