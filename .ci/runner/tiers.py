@@ -93,6 +93,8 @@ NOT_IN_GATE = {
         "needs the binary of an earlier release": [
             "jepsen-tests/upgrade::*_is_rolled_to_*",
             "jepsen-tests/upgrade::*_of_both_releases_*",
+            "jepsen-tests/operation::clocks::*_is_rolled_to_*",
+            "jepsen-tests/operation::clocks::*_of_both_releases_*",
         ],
         "takes minutes to copy the data of every release, which the gate opens": ["jepsen-tests/stored::copies"],
     },
@@ -121,6 +123,7 @@ NOT_IN_GATE = {
     },
     "chaos": {
         "needs root for network namespaces": ["jepsen-tests/faultnet/namespaces"],
+        "restarts a node twice for each configuration key": ["jepsen-tests/operation::mistakes::sweep_*"],
         "searches for faults for minutes, or with its own random seeds": [
             "jepsen-tests/chaos",
             "jepsen-tests/chaos_suite",

@@ -90,6 +90,42 @@ groups:
           summary: "broker group {{ $labels.group }} has entries that are not archived after {{ $value | humanizeDuration }}"
           description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/archive.md"
 
+      - alert: LedgerMQClockWrong
+        expr: ledgermq_clock_unconfirmed == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No majority agrees with the clock of {{ $labels.instance }}"
+          description: "Synchronize the clocks with NTP: docs/mistakes.md"
+
+      - alert: LedgerMQLogTimeAhead
+        expr: max by (cluster, group) (ledgermq_log_time_ahead_seconds) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log time of broker group {{ $labels.group }} is ahead, so leases do not end"
+          description: "`ledgermq doctor` names the remedy: docs/mistakes.md"
+
+      - alert: LedgerMQTimeJumped
+        expr: ledgermq_recent_pause_seconds > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The time of {{ $labels.instance }} has jumped ahead, after a long stop or by a wrong clock"
+          description: "Check the clock: docs/mistakes.md"
+
+      - alert: LedgerMQSettingsDiffer
+        expr: ledgermq_settings_differing > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The configuration of {{ $labels.instance }} differs from that of most nodes"
+          description: "`ledgermq doctor` names the keys: docs/mistakes.md"
+
       - alert: LedgerMQArchiveFailing
         expr: ledgermq_archive_failing == 1
         for: 5m

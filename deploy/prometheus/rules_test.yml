@@ -589,3 +589,71 @@ tests:
             exp_annotations:
               summary: "broker group group-1 has entries that are not archived after 5m 0s"
               description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/archive.md"
+
+  - name: LedgerMQClockWrong fires while its cause lasts
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_clock_unconfirmed{instance="broker-1"}'
+        values: "0 1x40 0x5"
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: LedgerMQClockWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: broker-1}
+            exp_annotations:
+              summary: "No majority agrees with the clock of broker-1"
+              description: "Synchronize the clocks with NTP: docs/mistakes.md"
+      - eval_time: 45m
+        alertname: LedgerMQClockWrong
+        exp_alerts: []
+
+  - name: LedgerMQLogTimeAhead fires while its cause lasts
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_log_time_ahead_seconds{instance="broker-1", group="group-1"}'
+        values: "0 1x40 0x5"
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: LedgerMQLogTimeAhead
+        exp_alerts:
+          - exp_labels: {severity: warning, group: group-1}
+            exp_annotations:
+              summary: "The log time of broker group group-1 is ahead, so leases do not end"
+              description: "`ledgermq doctor` names the remedy: docs/mistakes.md"
+      - eval_time: 45m
+        alertname: LedgerMQLogTimeAhead
+        exp_alerts: []
+
+  - name: LedgerMQTimeJumped fires while its cause lasts
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_recent_pause_seconds{instance="broker-1"}'
+        values: "0 1x40 0x5"
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: LedgerMQTimeJumped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: broker-1}
+            exp_annotations:
+              summary: "The time of broker-1 has jumped ahead, after a long stop or by a wrong clock"
+              description: "Check the clock: docs/mistakes.md"
+      - eval_time: 45m
+        alertname: LedgerMQTimeJumped
+        exp_alerts: []
+
+  - name: LedgerMQSettingsDiffer fires while its cause lasts
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_settings_differing{instance="broker-1"}'
+        values: "0 1x40 0x5"
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: LedgerMQSettingsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: broker-1}
+            exp_annotations:
+              summary: "The configuration of broker-1 differs from that of most nodes"
+              description: "`ledgermq doctor` names the keys: docs/mistakes.md"
+      - eval_time: 45m
+        alertname: LedgerMQSettingsDiffer
+        exp_alerts: []

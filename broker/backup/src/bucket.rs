@@ -1,13 +1,13 @@
 //! The client of an S3-compatible bucket.
 //!
-//! It always gets a credential provider, because without one `object_store` asks the instance metadata address.
+//! It always gets a complete source of credentials, because otherwise `object_store` asks the instance metadata address.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use object_store::aws::{AmazonS3Builder, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, Certificate, ClientOptions, CredentialProvider, ObjectStore, RetryConfig};
 
@@ -24,6 +24,8 @@ const RETRY: RetryConfig = RetryConfig {
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
+const STS_ENDPOINT: &str = "AWS_ENDPOINT_URL_STS";
+const POD_AGENT: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 
 /// The settings of `[archive]` with the same names.
 #[derive(Debug, Clone, Default)]
@@ -36,6 +38,16 @@ pub struct BucketAccess {
 
 /// Sends no request. `location` is what follows `s3://`.
 pub(crate) fn client(location: &str, access: &BucketAccess) -> Result<Arc<dyn ObjectStore>, String> {
+    client_in(location, access, &|name| std::env::var(name).ok())
+}
+
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+fn client_in(
+    location: &str,
+    access: &BucketAccess,
+    environment: Environment<'_>,
+) -> Result<Arc<dyn ObjectStore>, String> {
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     if !is_name(bucket) {
         return Err(
@@ -43,13 +55,8 @@ pub(crate) fn client(location: &str, access: &BucketAccess) -> Result<Arc<dyn Ob
         );
     }
     let prefix = object_store::path::Path::parse(prefix).map_err(|error| error.to_string())?;
-    let source = match access.credentials.split_once(':') {
-        None if access.credentials == "env" => Source::Environment,
-        Some(("file", path)) => Source::File(path.into()),
-        // The value is not shown: it may be a key.
-        _ => return Err(invalid("credentials", "must be `env` or `file:PATH`")),
-    };
-    source.read().map_err(|reason| invalid("credentials", &reason))?;
+    let builder = with_credentials(&access.credentials, environment)
+        .map_err(|reason| invalid("credentials", &reason))?;
     if !is_name(&access.region) {
         return Err(invalid("region", &format!("{:?} is not a region such as us-east-1", access.region)));
     }
@@ -63,10 +70,11 @@ pub(crate) fn client(location: &str, access: &BucketAccess) -> Result<Arc<dyn Ob
             certificates.ok_or_else(|| invalid("ca", &format!("{} has no PEM certificate", access.ca)))?;
         options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
-    let mut builder = AmazonS3Builder::new()
+    let mut builder = builder
         .with_bucket_name(bucket)
         .with_region(&access.region)
-        .with_credentials(Arc::new(source))
+        // A bucket with Object Lock rejects an upload without one.
+        .with_checksum_algorithm(Checksum::SHA256)
         .with_client_options(options)
         .with_retry(RETRY);
     if !access.endpoint.is_empty() {
@@ -87,6 +95,57 @@ pub(crate) fn client(location: &str, access: &BucketAccess) -> Result<Arc<dyn Ob
             .with_virtual_hosted_style_request(is_virtual_host);
     }
     Ok(Arc::new(PrefixStore::new(builder.build().map_err(|error| describe(&error))?, prefix)))
+}
+
+fn with_credentials(setting: &str, environment: Environment<'_>) -> Result<AmazonS3Builder, String> {
+    let builder = AmazonS3Builder::new();
+    let optional = |name: &str| environment(name).filter(|value| !value.is_empty());
+    let required = |name: &str| {
+        optional(name).ok_or_else(|| format!("`{setting}` needs the environment variable {name}"))
+    };
+    let token_file = |name: &str| {
+        let path = required(name)?;
+        std::fs::File::open(&path).map(|_| path.clone()).map_err(|error| format!("{name} = {path}: {error}"))
+    };
+    let url = |name: &str, text: String, schemes: &[&str]| match url::Url::parse(&text) {
+        Ok(url) if schemes.contains(&url.scheme()) => Ok(url.to_string()),
+        _ => Err(format!("{name} must be a URL with {}", schemes.join(" or "))),
+    };
+    let source = match (setting, setting.strip_prefix("file:")) {
+        ("env", _) => Source::Environment,
+        (_, Some(path)) => Source::File(path.into()),
+        ("web-identity", _) => {
+            let session = optional("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "ledgermq".to_owned());
+            let builder = builder
+                .with_config(AmazonS3ConfigKey::RoleArn, required("AWS_ROLE_ARN")?)
+                .with_config(
+                    AmazonS3ConfigKey::WebIdentityTokenFile,
+                    token_file("AWS_WEB_IDENTITY_TOKEN_FILE")?,
+                )
+                .with_config(AmazonS3ConfigKey::RoleSessionName, session);
+            let Some(endpoint) = optional(STS_ENDPOINT) else { return Ok(builder) };
+            return Ok(
+                builder.with_config(AmazonS3ConfigKey::StsEndpoint, url(STS_ENDPOINT, endpoint, &["https"])?)
+            );
+        }
+        ("pod-identity", _) => {
+            let agent = url(POD_AGENT, required(POD_AGENT)?, &["http", "https"])?;
+            let token = token_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
+            return Ok(builder
+                .with_config(AmazonS3ConfigKey::ContainerCredentialsFullUri, agent)
+                .with_config(AmazonS3ConfigKey::ContainerAuthorizationTokenFile, token));
+        }
+        // The value is not shown: it may be a key.
+        _ => return Err("must be `env`, `file:PATH`, `web-identity` or `pod-identity`".to_owned()),
+    };
+    source.read()?;
+    Ok(builder.with_credentials(Arc::new(source)))
+}
+
+/// Whether the server has asked for patience, or has a fault of its own.
+pub(crate) fn is_throttled(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    ["429", "500", "502", "503", "504"].iter().any(|status| text.contains(&format!("status code: {status}")))
 }
 
 fn is_name(text: &str) -> bool {
@@ -180,6 +239,9 @@ impl CredentialProvider for Source {
         self.read().map(Arc::new).map_err(failed)
     }
 }
+
+#[cfg(test)]
+mod role_tests;
 
 #[cfg(test)]
 mod tests {

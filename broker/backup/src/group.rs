@@ -32,7 +32,7 @@ pub(crate) struct LogFile {
     pub(crate) last_index: u64,
     /// Of its last entry. `None` if the file is missing.
     pub(crate) segment: Option<u64>,
-    /// Its entries were written before this time.
+    /// Its entries were written before this time. If it is missing, the files before it are complete up to this time.
     pub(crate) taken_ms: u64,
 }
 
@@ -41,6 +41,8 @@ pub struct GroupBackup {
     pub(crate) store: Store,
     pub(crate) id: u32,
     pub(crate) name: String,
+    /// `GROUP/NAME`; empty for a backup in a directory.
+    pub(crate) series: String,
     pub(crate) segment_bytes: u64,
     pub(crate) roster_version: u64,
     pub(crate) latest: Point,
@@ -59,6 +61,16 @@ impl GroupBackup {
 
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub fn series(&self) -> &str {
+        &self.series
+    }
+
+    /// Differs between two sources unless they have the same start, and so the same log.
+    pub fn source_id(&self) -> String {
+        let first = self.start.snapshot.first().or(self.log.first().map(|log| &log.file));
+        format!("{} {} {first:?}", self.store.path(&self.series).display(), self.start.next_index)
     }
 
     pub fn segment_bytes(&self) -> u64 {
@@ -87,9 +99,19 @@ impl GroupBackup {
 
     /// What snapshot and log take on a broker's disk.
     pub fn restored_bytes(&self) -> u64 {
-        let segments = || self.log.iter().filter_map(|file| file.segment);
+        self.bytes_from(&self.start)
+    }
+
+    /// The same for a restore to the end, which begins at the newest snapshot.
+    pub fn latest_restored_bytes(&self) -> u64 {
+        self.bytes_from(self.later_starts.last().unwrap_or(&self.start))
+    }
+
+    fn bytes_from(&self, start: &Start) -> u64 {
+        let needed = || self.log.iter().filter(|file| file.last_index >= start.next_index);
+        let segments = || needed().filter_map(|file| file.segment);
         let count = segments().max().zip(segments().min()).map_or(0, |(last, first)| last - first + 1);
-        self.start.snapshot.iter().map(StoredFile::bytes).sum::<u64>()
+        start.snapshot.iter().map(StoredFile::bytes).sum::<u64>()
             + (count + SPARE_SEGMENTS) * self.segment_bytes
     }
 
@@ -101,6 +123,38 @@ impl GroupBackup {
             self.log.retain(|file| file.last_index >= start.next_index);
             self.start = start;
         }
+    }
+
+    /// The first missing file after the newest snapshot before `until_ms`: what it had, and the last time before it.
+    pub fn first_gap(&self, until_ms: u64) -> Option<(&str, u64)> {
+        let start = self
+            .later_starts
+            .iter()
+            .rfind(|start| start.earliest.taken_ms <= until_ms)
+            .unwrap_or(&self.start);
+        let mut needed = self.log.iter().filter(|log| log.last_index >= start.next_index);
+        needed.find_map(|log| Some((log.file.seal.as_ref().err()?.as_str(), log.taken_ms)))
+    }
+
+    /// Forgets all from the first missing file on that a restore to this time does not need.
+    pub(crate) fn end_before_gap(&mut self, until_ms: u64) {
+        let is_later_gap = |log: &LogFile| log.file.seal.is_err() && log.taken_ms >= until_ms;
+        let Some(at) = self.log.iter().position(is_later_gap).filter(|at| *at > 0) else { return };
+        self.latest = Point { index: self.log[at - 1].last_index, taken_ms: self.log[at].taken_ms };
+        self.log.truncate(at);
+        self.later_starts.retain(|start| start.earliest.index <= self.latest.index);
+    }
+
+    /// The last entry that was uploaded within that period.
+    pub fn last_uploaded_within(&self, period: std::ops::RangeInclusive<u64>) -> Option<u64> {
+        let mut stored = self.log.iter().filter(|log| log.file.seal.is_ok());
+        stored.rfind(|log| period.contains(&log.taken_ms)).map(|log| log.last_index)
+    }
+
+    /// The log from this entry on.
+    pub fn entries_from(&self, index: u64) -> Entries {
+        let files = self.log.iter().skip_while(|log| log.last_index < index).map(|log| log.file.clone());
+        Entries { chunks: ChunkReader::new(&self.store, files.collect()), next_index: Some(index) }
     }
 
     pub fn snapshot_file(&self) -> Option<ChunkReader> {

@@ -16,6 +16,8 @@ pub(crate) const FORMAT: u32 = 1;
 pub(crate) const FORMAT_WITH_CUT: u32 = 2;
 /// The broker groups are stored as [series](crate::series).
 pub(crate) const FORMAT_WITH_SERIES: u32 = 3;
+/// A base of a series names shared parts.
+pub(crate) const FORMAT_WITH_SHARED_PARTS: u32 = 4;
 
 #[derive(Serialize, Deserialize)]
 struct Sealed<T> {
@@ -37,9 +39,9 @@ pub(crate) async fn read<T: Serialize + DeserializeOwned>(
     let Some(text) = store.get(key).await? else { return Ok(None) };
     let damaged = |error: serde_json::Error| store.error(key, format!("is damaged: {error}"));
     let Format { format } = serde_json::from_slice(&text).map_err(damaged)?;
-    if !(FORMAT..=FORMAT_WITH_SERIES).contains(&format) {
+    if !(FORMAT..=FORMAT_WITH_SHARED_PARTS).contains(&format) {
         let reason = format!(
-            "has format {format}, but this release supports up to {FORMAT_WITH_SERIES}; use the release that wrote it"
+            "has format {format}, but this release supports up to {FORMAT_WITH_SHARED_PARTS}; use the release that wrote it"
         );
         return Err(store.error(key, reason));
     }
@@ -51,7 +53,16 @@ pub(crate) async fn read<T: Serialize + DeserializeOwned>(
 }
 
 pub(crate) async fn put<T: Serialize>(store: &Store, key: &str, content: &T) -> Result<(), BackupError> {
-    let text = encode(FORMAT_WITH_SERIES, content).map_err(|error| store.error(key, error))?;
+    put_in_format(store, key, FORMAT_WITH_SERIES, content).await
+}
+
+pub(crate) async fn put_in_format<T: Serialize>(
+    store: &Store,
+    key: &str,
+    format: u32,
+    content: &T,
+) -> Result<(), BackupError> {
+    let text = encode(format, content).map_err(|error| store.error(key, error))?;
     store.put(key, vec![text.into()], ()).await
 }
 

@@ -174,6 +174,7 @@ impl Backup {
         let Contents { cluster, groups: mut in_service, cut, .. } = contents;
         let (mut found, mut warnings, mut newest_ms) = (Vec::new(), Vec::new(), 0);
         let mut ids = group_ids(&store).await?;
+        let mut known_series = Vec::new();
         ids.extend(&in_service);
         ids.sort_unstable();
         ids.dedup();
@@ -192,6 +193,8 @@ impl Backup {
                 ));
             }
             all.retain(Series::is_restorable);
+            known_series.extend(all.iter().map(Series::folder));
+            keep_one_history(&store, &mut all, until_ms)?;
             if let Some(head) = all.last().map(|series| &series.head)
                 && layout == Layout::Archive
                 && head.latest.taken_ms > newest_ms
@@ -200,6 +203,12 @@ impl Backup {
             }
             found.extend(choose(&all, until_ms, &mut warnings).await?);
         }
+        if let Some(unknown) = store.chosen_series.iter().find(|name| !known_series.contains(name)) {
+            return Err(
+                store.error("", format!("has no complete series {unknown}; --series takes GROUP/NAME"))
+            );
+        }
+        found.iter_mut().for_each(|group: &mut GroupBackup| group.end_before_gap(until_ms));
         let (groups, removed): (Vec<_>, _) =
             found.into_iter().partition(|group| in_service.contains(&group.id));
         in_service.retain(|id| groups.iter().all(|group| group.id != *id));
@@ -225,6 +234,7 @@ impl Backup {
             for id in group_ids(&store).await? {
                 let mut all = Series::all(&store, id).await?;
                 all.retain(Series::is_restorable);
+                keep_one_history(&store, &mut all, u64::MAX)?;
                 all.pop();
                 for series in all {
                     ended.push(series.to_backup(&mut Vec::new()).await?);
@@ -252,6 +262,35 @@ async fn group_ids(store: &Store) -> Result<Vec<u32>> {
     let mut ids: Vec<u32> = store.folders("").await?.iter().filter_map(|name| name.parse().ok()).collect();
     ids.sort_unstable();
     Ok(ids)
+}
+
+/// Drops the series that rival the chosen one. Fails if two histories were written at that time, and none is chosen.
+fn keep_one_history(store: &Store, all: &mut Vec<Series>, until_ms: u64) -> Result<()> {
+    if let Some(at) = all.iter().position(|series| store.chosen_series.contains(&series.folder())) {
+        all.truncate(at + 1);
+        let chosen = all[at].clone();
+        all.retain(|series| !series.overlaps(&chosen));
+        return Ok(());
+    }
+    let begun = || all.iter().filter(|series| series.started_ms <= until_ms);
+    let Some(newest) = begun().next_back() else { return Ok(()) };
+    // The newest series of each history, which a gap may have separated from the one that overlaps.
+    let of_history = |owner| begun().filter(move |series| series.owner() == owner);
+    let rival = begun().find(|other| of_history(newest.owner()).any(|own| own.overlaps(other)));
+    let Some(rival) = rival.and_then(|rival| of_history(rival.owner()).next_back()) else { return Ok(()) };
+    let describe = |series: &Series| {
+        let [from, to] = [series.started_ms, series.latest_ms()].map(|at| date_of(UnixMillis(at)));
+        format!("--series {} ({} recoveries, {from} to {to})", series.folder(), series.owner().recoveries)
+    };
+    Err(store.error(
+        "",
+        format!(
+            "two histories of one broker group were written at once, as when `recover` runs on a copy of a disk. \
+             Choose one with {} or {}",
+            describe(rival),
+            describe(newest)
+        ),
+    ))
 }
 
 /// The series that was being written at that time. A later one may reach back further, but lack a recovery's lost tail.

@@ -67,6 +67,19 @@ impl List {
         }
         let Self { id, name, segment_bytes, roster_version, latest, .. } = self;
         let (term, later_starts) = (u64::MAX, Vec::new());
-        GroupBackup { store, id, name, segment_bytes, roster_version, latest, term, start, later_starts, log }
+        let series = String::new();
+        GroupBackup {
+            store,
+            series,
+            id,
+            name,
+            segment_bytes,
+            roster_version,
+            latest,
+            term,
+            start,
+            later_starts,
+            log,
+        }
     }
 }

@@ -5,6 +5,7 @@
 //!     head.json                             how far the series reaches at least
 //!     base/<next index>.json                a start for a restore: its snapshot's parts, if it has a snapshot
 //!     base/<next index>-<part>-<seal>.snapshot
+//!     base/shared-<SHA-256>.snapshot        from feature level 5: a part that several snapshots may have
 //!     log/<first>-<last>-<chain before>-<chain after>-<segment>-<time>-<seal>.log
 //! ```
 //!
@@ -23,6 +24,7 @@
 //! | an object up to the head is missing or truncated | an error names the entries; the leader uploads them again if it can |
 //! | an object is altered | an error names it |
 //! | retention has deleted entries before their upload, or the group was recovered | a new series begins |
+//! | two histories of a group write at once | each keeps its own series, and a restore asks which one is meant |
 
 mod survey;
 mod upload;
@@ -32,12 +34,15 @@ use std::fmt;
 use ledgermq_proto::admin::LogMark;
 use serde::{Deserialize, Serialize};
 
-pub use self::survey::{Gap, Survey};
-pub use self::upload::{CopyError, Pieces};
+pub use self::survey::{Gap, Survey, Tail};
+pub use self::upload::{CopyError, Pieces, SNAPSHOT_CHUNK_BYTES};
 use crate::chunk_file::Seal;
 use crate::{CONTENTS, Contents, Cut, Layout, Point, Result, Store, json_file};
 
 const HEAD: &str = "head.json";
+const SHARED_PREFIX: &str = "shared-";
+/// Of the clocks that date two series.
+pub const CLOCK_TOLERANCE_MS: u64 = 5_000;
 
 /// Of the broker group (ADR 0077). All are 0 for a backup, and for a group that an older release created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -75,6 +80,9 @@ struct Base {
     earliest: Point,
     taken_ms: u64,
     parts: Vec<Seal>,
+    /// One for each part, if the parts are shared.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    hashes: Vec<String>,
 }
 
 impl Base {
@@ -83,7 +91,12 @@ impl Base {
     }
 
     fn part_name(&self, number: usize, seal: Seal) -> String {
-        format!("{:020}-{number:06}-{}-{:08x}.snapshot", self.next_index, seal.bytes, seal.crc32c)
+        match self.hashes.get(number) {
+            Some(hash) => format!("{SHARED_PREFIX}{hash}.snapshot"),
+            None => {
+                format!("{:020}-{number:06}-{}-{:08x}.snapshot", self.next_index, seal.bytes, seal.crc32c)
+            }
+        }
     }
 
     fn part_names(&self) -> impl Iterator<Item = (String, Seal)> {
@@ -140,6 +153,8 @@ pub struct Series {
     pub(crate) started_ms: u64,
     owner: Owner,
     pub(crate) head: Head,
+    /// Its snapshots are written in the layout of feature level 5.
+    pub shares_parts: bool,
 }
 
 impl fmt::Display for Series {
@@ -176,7 +191,7 @@ impl Series {
 
     /// Writes nothing yet.
     pub fn new(store: &Store, group: u32, started_ms: u64, owner: Owner) -> Self {
-        Self { store: store.clone(), group, started_ms, owner, head: Head::default() }
+        Self { store: store.clone(), group, started_ms, owner, head: Head::default(), shares_parts: false }
     }
 
     /// An empty series that sorts after this one, whatever the clocks say.
@@ -187,6 +202,12 @@ impl Series {
 
     pub fn owner(&self) -> Owner {
         self.owner
+    }
+
+    /// Whether another history wrote `other` while this one was being written.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let until_ms = self.latest_ms().min(other.latest_ms());
+        self.owner != other.owner && until_ms > self.started_ms.max(other.started_ms) + CLOCK_TOLERANCE_MS
     }
 
     /// The next upload continues after this entry.
@@ -214,7 +235,8 @@ impl Series {
         Ok(())
     }
 
-    fn folder(&self) -> String {
+    /// `GROUP/NAME`, below the location of the archive.
+    pub fn folder(&self) -> String {
         let Owner { origin, id, recoveries } = self.owner;
         format!("{}/{recoveries}-{:013}-{origin:016x}-{id:016x}", self.group, self.started_ms)
     }

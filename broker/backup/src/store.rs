@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -25,6 +26,9 @@ use crate::{BackupError, Result};
 
 /// For objects that are read without a listed size.
 const WHOLE_BYTES_MAX: u64 = 256 << 20;
+/// How long a restore repeats a read while the bucket throttles it.
+const PATIENCE: Duration = Duration::from_secs(10 * 60);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("archive").enable_all().build();
@@ -52,6 +56,10 @@ pub struct Store {
     bucket: Option<Arc<dyn ObjectStore>>,
     /// The bytes that were read, and those that are expected.
     progress: Arc<[AtomicU64; 2]>,
+    /// The reads that wait for a throttling bucket. `None` if they fail instead.
+    waiting: Option<Arc<AtomicU64>>,
+    /// The series that the operator has chosen, each as `GROUP/NAME`.
+    pub(crate) chosen_series: Arc<[String]>,
 }
 
 impl Store {
@@ -63,7 +71,24 @@ impl Store {
     }
 
     pub fn directory(path: &Path) -> Self {
-        Self { location: path.into(), bucket: None, progress: Arc::default() }
+        Self {
+            location: path.into(),
+            bucket: None,
+            progress: Arc::default(),
+            waiting: None,
+            chosen_series: Arc::default(),
+        }
+    }
+
+    /// For a restore: reads outlast minutes of throttling, and `series` decide between histories.
+    #[must_use]
+    pub fn for_restore(self, series: &[String]) -> Self {
+        Self { waiting: Some(Arc::default()), chosen_series: series.into(), ..self }
+    }
+
+    /// Whether a read has waited for a throttling bucket since the last call.
+    pub fn was_throttled(&self) -> bool {
+        self.waiting.as_ref().is_some_and(|waiting| waiting.swap(0, Ordering::Relaxed) > 0)
     }
 
     pub fn location(&self) -> &Path {
@@ -98,7 +123,7 @@ impl Store {
 
     /// `None` if there is no such object.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
-        self.request("read", key, |objects, key| async move {
+        self.read("read", key, |objects, key| async move {
             match objects.get(&key).await {
                 Ok(found) if found.meta.size > WHOLE_BYTES_MAX => Err(failure("it is too large")),
                 Ok(found) => Ok(Some(found.bytes().await?)),
@@ -116,8 +141,9 @@ impl Store {
         range: Range<u64>,
         size: u64,
     ) -> BoxFuture<'static, Result<Bytes>> {
-        self.request("read", key, move |objects, key| async move {
-            let options = GetOptions::new().with_range((range != (0..size)).then_some(range));
+        let Range { start, end } = range;
+        self.read("read", key, move |objects, key| async move {
+            let options = GetOptions::new().with_range(((start, end) != (0, size)).then_some(start..end));
             match objects.get_opts(&key, options).await {
                 Ok(found) if found.meta.size == size => found.bytes().await,
                 Ok(found) => Err(failure(format!(
@@ -154,8 +180,24 @@ impl Store {
         folder: &str,
         parse: fn(&str, u64) -> Option<T>,
     ) -> Result<Vec<T>> {
-        self.request("list", folder, move |objects, folder| async move {
-            let (mut listing, mut found) = (objects.list(Some(&folder)), Vec::new());
+        self.list_from(folder, None, parse).await
+    }
+
+    /// The same for the objects whose names begin with this number or a greater one, in 20 digits.
+    pub(crate) async fn list_from<T: Send + 'static>(
+        &self,
+        folder: &str,
+        first: Option<u64>,
+        parse: fn(&str, u64) -> Option<T>,
+    ) -> Result<Vec<T>> {
+        self.read("list", folder, move |objects, folder| async move {
+            let mut listing = match first {
+                Some(first) => {
+                    objects.list_with_offset(Some(&folder), &Key::from(format!("{folder}/{first:020}")))
+                }
+                None => objects.list(Some(&folder)),
+            };
+            let mut found = Vec::new();
             while let Some(object) = listing.try_next().await? {
                 let name = object.location.as_ref().get(folder.as_ref().len() + 1..);
                 found.extend(name.and_then(|name| parse(name, object.size)));
@@ -167,7 +209,7 @@ impl Store {
 
     /// The names of the folders directly in `folder`.
     pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>> {
-        self.request("list", folder, |objects, folder| async move {
+        self.read("list", folder, |objects, folder| async move {
             let found = objects.list_with_delimiter(Some(&folder)).await?.common_prefixes;
             Ok(found.iter().filter_map(|folder| Some(folder.filename()?.to_owned())).collect())
         })
@@ -184,6 +226,32 @@ impl Store {
             Ok(())
         })
         .await
+    }
+
+    /// A request that may be repeated.
+    fn read<T: Send + 'static, F: Future<Output = object_store::Result<T>> + Send + 'static>(
+        &self,
+        verb: &'static str,
+        key: &str,
+        request: impl Fn(Arc<dyn ObjectStore>, Key) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Result<T>> {
+        let waiting = self.waiting.clone();
+        self.request(verb, key, move |objects, key| async move {
+            let (began, mut pause) = (tokio::time::Instant::now(), Duration::from_millis(500));
+            loop {
+                let attempt = request(Arc::clone(&objects), key.clone());
+                match (attempt.await, &waiting) {
+                    (Err(error), Some(waiting))
+                        if bucket::is_throttled(&error) && began.elapsed() < PATIENCE =>
+                    {
+                        waiting.fetch_add(1, Ordering::Relaxed);
+                    }
+                    (result, _) => return result,
+                }
+                tokio::time::sleep(pause).await;
+                pause = PAUSE_MAX.min(pause * 2);
+            }
+        })
     }
 
     /// Starts at once. Dropping the future cancels the request.

@@ -22,8 +22,7 @@ pub struct AccessSection {
     /// File with the initial administrator as `NAME:SECRET`. The user is created if the cluster has no super
     /// user. If empty, the environment variable `LEDGERMQ_FIRST_ADMINISTRATOR` is used, if set.
     pub first_administrator_file: String,
-    /// Days for which audit events are kept, whatever `topics.retention_bytes` is; 0 means forever. The value of
-    /// the broker that leads the first broker group applies.
+    /// Days for which audit events are kept, whatever `topics.retention_bytes` is; 0 means forever.
     pub audit_retention_days: u64,
 }
 

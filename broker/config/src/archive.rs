@@ -16,8 +16,9 @@ pub struct ArchiveSection {
     pub endpoint: String,
     /// Region of the bucket.
     pub region: String,
-    /// Source of the bucket's credentials: `file:PATH`, or `env` for `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
-    /// `AWS_SESSION_TOKEN`. Required with a bucket.
+    /// Source of the bucket's credentials: `file:PATH`; `env` for `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+    /// `AWS_SESSION_TOKEN`; or `web-identity` or `pod-identity` for the role of a Kubernetes service account. Required
+    /// with a bucket.
     pub credentials: String,
     /// PEM file of certificate authorities for the endpoint, in addition to those of the system.
     pub ca: String,
@@ -61,7 +62,11 @@ impl BrokerConfig {
             return refused("archive.url", &archive.url, "must be s3://BUCKET/PREFIX or an absolute path");
         }
         if is_bucket && archive.credentials.is_empty() {
-            return refused("archive.credentials", "", "a bucket needs `env` or `file:PATH`");
+            return refused(
+                "archive.credentials",
+                "",
+                "a bucket needs `env` or `file:PATH`, or else `web-identity` or `pod-identity`",
+            );
         }
         let data_dir = std::path::absolute(&self.storage.data_dir);
         if data_dir.is_ok_and(|data_dir| std::path::Path::new(&archive.url).starts_with(data_dir)) {

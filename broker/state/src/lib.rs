@@ -203,6 +203,7 @@ pub use group_mode::ModePlan;
 pub use heard::LockPlan;
 pub use kafka::{BrokerAssignment, FetchedOffset, MemberView, PartitionGroupView, TopicOffsets};
 pub use kept::KeptFiles;
+pub use kept::copy::sections_of_copy;
 pub use kept::file::{KeptError, is_kept};
 pub use kept::origins::Origins;
 pub use kept::store::KeptStore;

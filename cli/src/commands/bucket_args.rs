@@ -11,7 +11,8 @@ use ledgermq_broker::process::archive::bucket_access;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Bucket options")]
 pub struct BucketArgs {
-    /// Source of the credentials: `file:PATH`, or `env` for AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    /// Source of the credentials: `file:PATH`, `env` for AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, `web-identity` or
+    /// `pod-identity`.
     #[arg(long, env = "LEDGERMQ_S3_CREDENTIALS", hide_env_values = true, value_name = "SOURCE")]
     s3_credentials: Option<String>,
     /// URL of an S3-compatible server. Default: Amazon S3.

@@ -39,6 +39,9 @@ pub struct RestoreArgs {
     /// Verify every byte and that no retained message is missing, and print the times that can be restored.
     #[arg(long, conflicts_with = "until")]
     check: bool,
+    /// The series to use, as GROUP/NAME, where two histories of a broker group were archived at once. May be repeated.
+    #[arg(long, value_name = "SERIES")]
+    series: Vec<String>,
     /// Restore even if retained messages are missing from the backup. Those messages are lost.
     #[arg(long, conflicts_with = "check")]
     allow_incomplete: bool,
@@ -57,7 +60,7 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
     } else {
         load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?
     };
-    let from = arguments.bucket.open(&arguments.from, &config.archive)?;
+    let from = arguments.bucket.open(&arguments.from, &config.archive)?.for_restore(&arguments.series);
     let (stop, stopped) = mpsc::channel();
     let watched = from.clone();
     let progress = std::thread::spawn(move || show_progress(&watched, &stopped));
@@ -82,6 +85,11 @@ fn show_progress(store: &Store, stopped: &mpsc::Receiver<()>) {
     let bar = ProgressBar::no_length().with_style(style.progress_chars("=> "));
     for tick in (1_u32..).take_while(|_| stopped.recv_timeout(BAR_INTERVAL) == Err(RecvTimeoutError::Timeout))
     {
+        if tick.is_multiple_of(INTERVALS_PER_LINE) && store.was_throttled() {
+            bar.suspend(|| {
+                output::note("the bucket is throttling or failing; retrying for up to 10 minutes")
+            });
+        }
         let (read, total) = store.progress();
         if total == 0 {
             continue;
@@ -127,6 +135,7 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
             "the first upload of the broker group with id {id} has not finished; `ledgermq doctor` says why"
         );
     }
+    restore::check_objects(backup, None)?;
     from.expect(all().map(|saved| saved.bytes()).sum());
     all().try_for_each(restore::check)?;
     let Span { from_ms, to_ms, cut_ms, warning } = restore::span(backup)?;
@@ -144,13 +153,18 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
         0 => "the creation of the cluster".to_owned(),
         from_ms => date_of(UnixMillis(from_ms.next_multiple_of(1_000))),
     };
+    let restore_bytes: u64 = backup.groups.iter().map(GroupBackup::latest_restored_bytes).sum();
     text += &format!(
-        "\n\nit can be restored to any time from {first} to {}\nthe {kind} of cluster {cluster} is complete and intact",
+        "\n\na restore of all broker groups to the end needs {} of disk space",
+        HumanBytes(restore_bytes)
+    );
+    text += &format!(
+        "\nit can be restored to any time from {first} to {}\nthe {kind} of cluster {cluster} is complete and intact",
         date_of(UnixMillis(to_ms))
     );
     let value = json!({
         "cluster": cluster, "groups": groups, "cut_ms": cut_ms, "from_ms": from_ms, "to_ms": to_ms,
-        "earlier": earlier_groups, "warnings": backup.warnings,
+        "earlier": earlier_groups, "warnings": backup.warnings, "restore_bytes": restore_bytes,
     });
     Ok((text, value))
 }
@@ -180,6 +194,6 @@ fn told(restored: &[Restored]) -> (String, Value) {
     }
     let active = restored.iter().filter(|group| !group.is_standby).count();
     let cut = cut_line(active, restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));
-    let next = "next, start all nodes, the restored ones first; messages older than their retention expire immediately";
+    let next = "next, start all nodes, the restored ones first; messages that were older than their retention expire immediately";
     (format!("{}{cut}\n{next}", lines.join("\n")), json!(rows))
 }

@@ -45,7 +45,7 @@ async fn archived(bed: &Bed, archive: &Path) -> Result<Value> {
 }
 
 /// Waits for a finding with that code and those words.
-async fn finds(bed: &Bed, code: &str, words: &str) -> Result<()> {
+pub async fn finds(bed: &Bed, code: &str, words: &str) -> Result<()> {
     let admin = connect(&bed.cluster.broker_access_points()).await?.admin();
     eventually(async || {
         let findings = admin.check_health(CheckHealthRequest::default()).await?.findings;

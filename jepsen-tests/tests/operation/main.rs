@@ -4,6 +4,8 @@
 mod archives;
 mod audit_log;
 mod backups;
+mod clocks;
+mod dead_groups;
 mod deployment;
 mod disasters;
 mod frameworks;
@@ -13,6 +15,7 @@ mod identity;
 mod keda;
 mod leadership;
 mod manual;
+mod mistakes;
 mod mqtt_clients;
 mod nodes;
 mod upgrade_plan;

@@ -124,6 +124,19 @@ impl Import {
         GroupIdentity { id, epoch, recoveries, created_ms: created_ms.max(old.created_ms), ..old }
     }
 
+    /// The entries from `from` on that an interrupted import has left, about a mebibyte of them.
+    pub fn imported(&self, from: LogIndex) -> io::Result<Vec<StoredEntry>> {
+        let (from, end) =
+            (from.max(self.store.first_index()), self.store.last_id().map(|last| last.index.next()));
+        let Some(end) = end.filter(|end| from < *end) else { return Ok(Vec::new()) };
+        self.store.read(from..end, 1 << 20).map_err(io::Error::other)
+    }
+
+    /// Leaves what is imported for [`Self::begin`] without a base.
+    pub async fn interrupt(self) -> io::Result<()> {
+        self.store.close().await.map_err(io::Error::other)
+    }
+
     /// An error where they do not continue the log, or would lie elsewhere than they did.
     pub async fn append(&self, entries: &[StoredEntry]) -> io::Result<()> {
         let Some(last) = entries.last() else { return Ok(()) };

@@ -1,11 +1,12 @@
 //! What the listing of a series shows: its bases, its log and its gaps. Retention deletes by it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ledgermq_proto::admin::LogMark;
 
-use super::{Base, HEAD, LogObject, Series};
+use super::upload::OBJECT_BYTES;
+use super::{Base, HEAD, LogObject, SHARED_PREFIX, Series};
 use crate::chunk_file::{ChunkReader, StoredFile};
 use crate::group::{GroupBackup, LogFile, Point, Start};
 use crate::{Result, json_file};
@@ -51,13 +52,32 @@ pub struct Survey {
     log: Vec<Stretch>,
 }
 
+/// The last log object that a listing has shown.
+#[derive(Debug, Clone, Copy)]
+pub struct Tail(LogObject);
+
 impl Series {
+    /// The objects in `base/`, with their sizes.
+    pub(super) async fn base_objects(&self) -> Result<BTreeMap<String, u64>> {
+        let listed = self.store.list(&self.key("base"), |name, size| Some((name.to_owned(), size))).await?;
+        Ok(BTreeMap::from_iter(listed))
+    }
+
+    /// Lists only the objects from `tail` on. `None` unless they reach the head.
+    pub async fn follow_tail(&self, Tail(known): Tail) -> Result<Option<Tail>> {
+        let mut series = self.clone();
+        series.read_head().await?;
+        let mut objects = self.store.list_from(&self.key("log"), Some(known.first), LogObject::parse).await?;
+        objects.sort_unstable_by_key(|object| (object.first, object.last, object.taken_ms));
+        let last = furthest_path(&objects, known.first).0.pop();
+        Ok(last.filter(|last| series.last().is_some_and(|head| head.index <= last.last)).map(Tail))
+    }
+
     pub async fn survey(&self) -> Result<Survey> {
         // The head comes first, because it vouches only for what was there before it.
         let mut series = self.clone();
         series.read_head().await?;
-        let listed = self.store.list(&self.key("base"), |name, size| Some((name.to_owned(), size))).await?;
-        let base_objects = BTreeMap::from_iter(listed);
+        let base_objects = self.base_objects().await?;
         let (mut bases, mut broken_bases) = (Vec::new(), Vec::new());
         for name in base_objects.keys() {
             if name.ends_with(".json")
@@ -85,20 +105,35 @@ impl Series {
 
     pub async fn to_backup(&self, warnings: &mut Vec<String>) -> Result<GroupBackup> {
         let Survey { series, bases, broken_bases, log, .. } = self.survey().await?;
-        let log = Vec::from_iter(log.into_iter().map(|stretch| match stretch {
-            Stretch::Stored(object) => LogFile {
-                file: StoredFile { key: self.key(&format!("log/{}", object.name())), seal: Ok(object.seal) },
-                last_index: object.last,
-                segment: Some(object.segment),
-                taken_ms: object.taken_ms,
+        // An upload ends with an object that is not full; one that is full may be continued by the missing one.
+        let mut complete_ms = bases.first().map_or(0, |base| base.earliest.taken_ms);
+        let mut complete_before = |stretch: &Stretch| {
+            if let Stretch::Stored(object) = stretch
+                && object.seal.bytes < OBJECT_BYTES
+            {
+                complete_ms = object.taken_ms;
+            }
+            complete_ms
+        };
+        let log = Vec::from_iter(log.into_iter().map(|stretch| (complete_before(&stretch), stretch)).map(
+            |(complete_ms, stretch)| match stretch {
+                Stretch::Stored(object) => LogFile {
+                    file: StoredFile {
+                        key: self.key(&format!("log/{}", object.name())),
+                        seal: Ok(object.seal),
+                    },
+                    last_index: object.last,
+                    segment: Some(object.segment),
+                    taken_ms: object.taken_ms,
+                },
+                Stretch::Missing(gap) => LogFile {
+                    file: StoredFile { key: self.key("log"), seal: Err(gap.to_string()) },
+                    last_index: gap.last,
+                    segment: None,
+                    taken_ms: complete_ms,
+                },
             },
-            Stretch::Missing(gap) => LogFile {
-                file: StoredFile { key: self.key("log"), seal: Err(gap.to_string()) },
-                last_index: gap.last,
-                segment: None,
-                taken_ms: gap.taken_ms,
-            },
-        }));
+        ));
         let head = series.head;
         let index = log.last().map_or(head.latest.index, |file| file.last_index);
         let mut starts =
@@ -112,6 +147,7 @@ impl Series {
             store: self.store.clone(),
             id: self.group,
             name: head.name,
+            series: self.folder(),
             segment_bytes: head.segment_bytes,
             roster_version: head.roster_version,
             latest: Point { index, ..head.latest },
@@ -152,6 +188,23 @@ impl Survey {
         self.bases.last().map(|base| Point { index: base.next_index, taken_ms: base.taken_ms })
     }
 
+    /// The segment in which the log after the newest base begins.
+    pub fn newest_base_segment(&self) -> Option<u64> {
+        let next_index = self.bases.last()?.next_index;
+        self.objects.iter().find(|object| object.last >= next_index).map(|object| object.segment)
+    }
+
+    pub fn tail(&self) -> Option<Tail> {
+        match self.log.last()? {
+            Stretch::Stored(object) => Some(Tail(*object)),
+            Stretch::Missing(_) => None,
+        }
+    }
+
+    pub fn object_count(&self) -> usize {
+        self.objects.len()
+    }
+
     /// The earliest time that the series can be restored to.
     pub fn earliest_ms(&self) -> Option<u64> {
         self.bases.first().map(|base| base.earliest.taken_ms)
@@ -160,6 +213,16 @@ impl Survey {
     /// Deletes what no restore to `horizon_ms` or later needs, also in the earlier ones of `all` series. That takes a
     /// base from before that time which verifies, and a log without a gap after it.
     pub async fn expire(&self, horizon_ms: u64, all: &[Series]) -> Result<()> {
+        self.expire_after(horizon_ms, all, &mut None).await
+    }
+
+    /// The same, for repeated attempts. `verified` is the base that an attempt has read, which is not read again.
+    pub async fn expire_after(
+        &self,
+        horizon_ms: u64,
+        all: &[Series],
+        verified: &mut Option<u64>,
+    ) -> Result<()> {
         let series = &self.series;
         let suffices = |base: &&Base| {
             base.taken_ms <= horizon_ms
@@ -169,10 +232,15 @@ impl Survey {
         let Some(base) = self.bases.iter().rfind(suffices).filter(|_| series.is_restorable()) else {
             return Ok(());
         };
-        let is_older = |name: &&String| {
-            name.get(..20)
+        let kept = self.bases.iter().filter(|other| other.next_index >= base.next_index);
+        let needed = BTreeSet::from_iter(kept.flat_map(Base::part_names).map(|(name, _)| name));
+        let is_older = |name: &&String| match name.starts_with(SHARED_PREFIX) {
+            // A base that lacks a part may get it back.
+            true => !needed.contains(*name) && self.broken_bases.is_empty(),
+            false => name
+                .get(..20)
                 .and_then(|index| index.parse::<u64>().ok())
-                .is_some_and(|index| index < base.next_index)
+                .is_some_and(|index| index < base.next_index),
         };
         let (lists, parts): (Vec<_>, Vec<_>) =
             self.base_objects.keys().filter(is_older).cloned().partition(|name| name.ends_with(".json"));
@@ -181,14 +249,17 @@ impl Survey {
         let ended = Vec::from_iter(
             all.iter()
                 .take_while(|other| all.contains(series) && *other != series)
-                .filter(|other| other.latest_ms() <= horizon_ms),
+                .filter(|other| other.latest_ms() <= horizon_ms && !other.overlaps(series)),
         );
         if lists.len() + parts.len() + log.len() + ended.len() == 0 {
             return Ok(());
         }
-        let snapshot = ChunkReader::new(&series.store, series.start(base).snapshot);
-        let verified = tokio::task::spawn_blocking(move || snapshot.verify()).await;
-        verified.map_err(|error| series.store.error(&series.key("base"), error))??;
+        if *verified != Some(base.next_index) {
+            let snapshot = ChunkReader::new(&series.store, series.start(base).snapshot);
+            let read = tokio::task::spawn_blocking(move || snapshot.verify()).await;
+            read.map_err(|error| series.store.error(&series.key("base"), error))??;
+            *verified = Some(base.next_index);
+        }
         for (folder, names) in [("base", lists), ("base", parts), ("log", log)] {
             series.store.delete(&series.key(folder), names).await?;
         }

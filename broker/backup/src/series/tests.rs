@@ -227,3 +227,36 @@ async fn a_first_upload_that_starts_again_with_a_later_snapshot_leaves_no_gap() 
     Leader { purged: Some(5), ..Leader::default() }.upload(&mut series, &[9]).await;
     Backup::open(&store).unwrap().verify().unwrap();
 }
+
+#[tokio::test]
+async fn a_restore_asks_which_of_two_concurrent_histories_is_meant() {
+    let (_directory, store, mut production) = archive(&[10]).await;
+    let mut drill = production.successor(11, Owner { id: 1, recoveries: 1, ..Owner::default() });
+    Leader { salt: 100, ..Leader::default() }.upload(&mut drill, &[6_000]).await;
+    Leader::default().upload(&mut production, &[7_000]).await;
+    let error = Backup::open(&store).unwrap_err().to_string();
+    for (series, last) in [(production, 7_000), (drill, 6_000)] {
+        assert!(error.contains(&format!("--series {}", series.folder())), "{error}");
+        assert_eq!(indexes(&store.clone().for_restore(&[series.folder()])).unwrap().last(), Some(&last));
+    }
+}
+
+#[tokio::test]
+async fn an_unchanged_part_is_uploaded_once_and_stays_while_a_snapshot_has_it() {
+    let (_directory, store, mut series) = archive(&[10, 20, 30, 40]).await;
+    series.shares_parts = true;
+    let is_part = |path: &PathBuf| path.extension().is_some_and(|of| of == "snapshot");
+    let parts = || Vec::from_iter(files(&series, "base").into_iter().filter(is_part));
+    for purged in [15, 25] {
+        let mut pieces: Vec<_> = Leader { purged: Some(purged), ..Leader::default() }.pieces(None, purged + 5).collect().await;
+        let (content, last) = (b"a kept file".to_vec(), Some(LogMark { index: purged, chain: purged }));
+        let kept = BackupChunk { crc32c: crc32c::crc32c(&content), content: content.into(), last, segment: None };
+        pieces.insert(1, Ok(BackupPiece { piece: Some(Piece::Chunk(kept)) }));
+        series.add_base(stream::iter(pieces).boxed()).await.unwrap();
+    }
+    assert_eq!(parts().len(), 3);
+    series.survey().await.unwrap().expire(30, &[]).await.unwrap();
+    assert_eq!(parts().len(), 2);
+    Backup::open(&store).unwrap().verify().unwrap();
+    assert_eq!(indexes(&store).unwrap(), Vec::from_iter(26..=40));
+}

@@ -10,10 +10,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{Base, Gap, HEAD, Head, LogObject, Series};
 use crate::chunk_file::ChunkBuffer;
+use crate::json_file::{FORMAT_WITH_SERIES, FORMAT_WITH_SHARED_PARTS};
 use crate::{BackupError, Point, json_file};
 
 /// An object ends with the chunk that reaches this size.
 pub(super) const OBJECT_BYTES: u64 = 8 << 20;
+/// A shorter chunk of a snapshot ends a section, such as a kept file. Shared parts end there too, so that an unchanged
+/// section has the same parts in every snapshot.
+pub const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 const UPLOADS_MAX: usize = 4;
 /// A long upload writes the head after this many objects, so that it can be resumed.
 const OBJECTS_PER_HEAD: usize = 16;
@@ -36,6 +40,7 @@ struct Source {
     pieces: futures_util::stream::Fuse<Pieces>,
     head: BackupHead,
     peeked: Option<BackupChunk>,
+    ends_parts_at_sections: bool,
 }
 
 /// The content of one object.
@@ -46,6 +51,12 @@ struct Gathered {
     permit: SemaphorePermit<'static>,
 }
 
+fn hash_of(content: &[bytes::Bytes]) -> String {
+    let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+    content.iter().for_each(|part| context.update(part));
+    context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 fn unexpected() -> CopyError {
     CopyError::Stream("the leader sent unexpected data; use the leader's release".to_owned())
 }
@@ -54,7 +65,7 @@ impl Source {
     async fn open(mut pieces: Pieces, group: u32) -> Result<Self, CopyError> {
         match pieces.next().await.transpose().map_err(CopyError::Stream)?.and_then(|piece| piece.piece) {
             Some(Piece::Head(head)) if head.group_id == group => {
-                Ok(Self { pieces: pieces.fuse(), head, peeked: None })
+                Ok(Self { pieces: pieces.fuse(), head, peeked: None, ends_parts_at_sections: false })
             }
             _ => Err(unexpected()),
         }
@@ -83,7 +94,11 @@ impl Source {
             && let Some(chunk) = self.chunk(is_log).await?
         {
             end = Some((chunk.last.unwrap_or_default(), chunk.segment.unwrap_or_default()));
+            let ends_section = (chunk.content.len() as u64) < SNAPSHOT_CHUNK_BYTES;
             buffer.push(chunk.content, chunk.crc32c);
+            if ends_section && self.ends_parts_at_sections && !is_log {
+                break;
+            }
         }
         Ok(end.map(|(last, segment)| Gathered { buffer, last, segment, permit }))
     }
@@ -145,20 +160,37 @@ impl Series {
 
     async fn put_base(&self, source: &mut Source) -> Result<Base, CopyError> {
         let BackupHead { last_index, taken_ms, .. } = source.head;
-        let mut base =
-            Base { next_index: 0, chain: 0, earliest: Point::default(), taken_ms, parts: Vec::new() };
+        let mut base = Base {
+            next_index: 0,
+            chain: 0,
+            earliest: Point::default(),
+            taken_ms,
+            parts: Vec::new(),
+            hashes: Vec::new(),
+        };
+        source.ends_parts_at_sections = self.shares_parts;
+        let present = if self.shares_parts { self.base_objects().await? } else { Default::default() };
         while let Some(Gathered { buffer, last, permit, .. }) = source.gather(false).await? {
             (base.next_index, base.chain) = (last.index + 1, last.chain);
             base.earliest = Point { index: last_index, taken_ms };
+            if self.shares_parts {
+                let content = buffer.content.clone();
+                let hash = tokio::task::spawn_blocking(move || hash_of(&content)).await;
+                base.hashes.push(hash.map_err(|error| CopyError::Stream(error.to_string()))?);
+            }
             let name = base.part_name(base.parts.len(), buffer.seal);
-            self.store.put(&self.key(&format!("base/{name}")), buffer.content, permit).await?;
+            if !self.shares_parts || present.get(&name) != Some(&buffer.seal.bytes) {
+                self.store.put(&self.key(&format!("base/{name}")), buffer.content, permit).await?;
+            }
             base.parts.push(buffer.seal);
         }
         // The snapshot is whole if the log follows it, or if there is no log after it.
         if source.peeked.is_none() {
             source.check_reached(base.before())?;
         }
-        json_file::put(&self.store, &self.key(&format!("base/{}", base.name())), &base).await?;
+        let format = if base.hashes.is_empty() { FORMAT_WITH_SERIES } else { FORMAT_WITH_SHARED_PARTS };
+        json_file::put_in_format(&self.store, &self.key(&format!("base/{}", base.name())), format, &base)
+            .await?;
         Ok(base)
     }
 

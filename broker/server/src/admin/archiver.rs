@@ -9,6 +9,9 @@
 //! | the store fails | it is reported and retried; the log grows |
 //! | the disk is then nearly full | retention releases the log, and a new series begins after a reported gap |
 //! | the archive belongs to another cluster, such as the source of a restore | nothing is written, deleted or held |
+//! | the archive has entries of this history that the log lacks, as on a copied disk | likewise |
+//! | the history that a recovery replaced has written since | likewise, unless this one has a series already |
+//! | a recovered copy has begun a series | this history continues its own, and reports the other |
 //! | all members are empty | they create the group by themselves only if the archive is known not to have it |
 
 mod upkeep;
@@ -19,7 +22,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use ledgermq_backup::Layout;
-use ledgermq_backup::series::{self, Owner, Pieces, Series};
+use ledgermq_backup::series::{self, CLOCK_TOLERANCE_MS, Owner, Pieces, Series};
 use ledgermq_common::clock::Clock as _;
 use ledgermq_common::{LogIndex, PhysicalOffset};
 use ledgermq_edge::Edge;
@@ -54,7 +57,7 @@ struct Archiver<'a> {
     /// The series that this leader has brought up to date.
     current: Mutex<Option<Series>>,
     is_foreign: AtomicBool,
-    /// Another leader or history has begun a newer series, which a restore would prefer.
+    /// Another leader has begun a newer series, which a restore would prefer.
     is_superseded: AtomicBool,
     /// A base can be restored only to a cut after it, and an idle cluster takes none by itself.
     needs_cut: AtomicBool,
@@ -137,7 +140,8 @@ impl Archiver<'_> {
             let applied = self.hosted.group().status().applied.map(LogIndex::get);
             let is_complete = series.as_ref().and_then(Series::last).map(|last| last.index) == applied;
             // An idle group renews its head, which shows the other groups that it is complete up to now.
-            if !self.is_in_service() || (is_complete && Instant::now() < refresh_at) {
+            let is_idle = is_complete && Instant::now() < refresh_at;
+            if !self.is_in_service() || !self.node.agreement().knows_time() || is_idle {
                 continue;
             }
             let uploaded = self.upload(&mut series).await;
@@ -158,7 +162,15 @@ impl Archiver<'_> {
             }
         };
         let copy = match LogCopy::begin(self.node, self.hosted, series.last()).await? {
-            Err(why @ (ExportError::Released { .. } | ExportError::OtherHistory { .. })) => {
+            Err(why @ ExportError::OtherHistory { .. }) => {
+                self.is_foreign.store(true, Ordering::Relaxed);
+                return Err(format!(
+                    "{series} belongs to another cluster: {why}. This disk is a copy, or was rolled back; set \
+                     archive.url to a new place"
+                )
+                .into());
+            }
+            Err(why @ ExportError::Released { .. }) => {
                 tracing::error!(group = %self.hosted.name(), %series, %why, "the archive cannot be continued; starting a new series");
                 *series = series.successor(self.now_ms(), series.owner());
                 (*self.archived.lock(), *self.current.lock()) = (None, None);
@@ -168,6 +180,7 @@ impl Archiver<'_> {
         };
         let was_restorable = series.is_restorable();
         series.describe(self.hosted.name().as_str(), self.groups_in_service(), self.hosted.term().get());
+        series.shares_parts = self.shares_parts();
         series.append(self.pieces(copy), &|last| *self.archived.lock() = Some(last)).await?;
         self.needs_cut.fetch_or(!was_restorable, Ordering::Relaxed);
         *self.current.lock() = Some(series.clone());
@@ -180,10 +193,13 @@ impl Archiver<'_> {
         let identity = self.hosted.group().identity().unwrap_or_default();
         let owner = Owner { origin: identity.origin, id: identity.id, recoveries: identity.recoveries };
         let all = Series::all(store, id).await?;
-        let mut is_foreign = all
-            .iter()
-            .map(Series::owner)
-            .any(|of| of.origin != owner.origin || of.recoveries > owner.recoveries);
+        let own = all.iter().rfind(|series| series.owner() == owner);
+        let has_precedence = |other: &Series| {
+            other.owner().recoveries > owner.recoveries
+                || (owner.recoveries > 0 && other.latest_ms() > identity.created_ms + CLOCK_TOLERANCE_MS)
+        };
+        let mut is_foreign = all.iter().any(|other| other.owner().origin != owner.origin)
+            || (own.is_none() && all.iter().any(has_precedence));
         // A trial may add a broker group that its source lacks.
         if all.is_empty()
             && let Some(home) = home_of(&self.node.map().view).filter(|home| home.id.get() != id)
@@ -195,12 +211,12 @@ impl Archiver<'_> {
         self.is_foreign.store(is_foreign, Ordering::Relaxed);
         if is_foreign {
             return Err(format!(
-                "{} belongs to another cluster, or to another history of this one; after a restore, set archive.url to a new place",
+                "{} belongs to another cluster, or to another history of this one that is still running or was recovered later; after a restore or a drill, set archive.url to a new place",
                 store.location().display()
             )
             .into());
         }
-        Ok(match all.last() {
+        Ok(match own.or(all.last()) {
             Some(newest) if newest.owner() == owner => newest.clone(),
             Some(newest) => newest.successor(self.now_ms(), owner),
             None => Series::new(store, id, self.now_ms(), owner),
@@ -275,6 +291,10 @@ impl Archiver<'_> {
     /// A group on standby, or one that was removed, has nothing to restore.
     fn is_in_service(&self) -> bool {
         self.groups_in_service().contains(&self.hosted.id().get())
+    }
+
+    fn shares_parts(&self) -> bool {
+        self.hosted.state().feature_level() >= ledgermq_common::features::SHARED_ARCHIVE_PARTS
     }
 
     fn now_ms(&self) -> u64 {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use ledgermq_admin::node::BackupStream;
 use ledgermq_admin::{Error, Result};
+use ledgermq_backup::series::SNAPSHOT_CHUNK_BYTES;
 use ledgermq_common::LogIndex;
 use ledgermq_common::clock::Clock as _;
 use ledgermq_common::limits::BACKUP_PIECE_BYTES_MAX;
@@ -34,7 +35,6 @@ use crate::offline::backup::{base_to_wire, entry_to_wire};
 use crate::process::Node;
 
 const PIECES_AHEAD: usize = 2;
-const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 
 impl AtLeader for ReadBackupRequest {
     type Response = BackupStream;
@@ -129,12 +129,22 @@ impl Sender {
         Ok(())
     }
 
-    fn send_base(&mut self, Base { boundary, membership, mut body }: Base) -> Result<()> {
-        let mut content = base_to_wire(boundary, membership).encode_to_vec();
-        while !content.is_empty() {
-            self.send_chunk(std::mem::take(&mut content), boundary, None)?;
-            let read = body.by_ref().take(SNAPSHOT_CHUNK_BYTES).read_to_end(&mut content);
-            read.map_err(|error| not_exported(error.into()))?;
+    /// Each kept file ends with a short chunk.
+    fn send_base(&mut self, Base { boundary, membership, body }: Base) -> Result<()> {
+        let unreadable = |error: std::io::Error| not_exported(error.into());
+        let (sections, mut body) = ledgermq_state::sections_of_copy(body).map_err(unreadable)?;
+        self.send_chunk(base_to_wire(boundary, membership).encode_to_vec(), boundary, None)?;
+        for mut left in sections.into_iter().chain([u64::MAX]) {
+            while left > 0 {
+                let wanted =
+                    if left == SNAPSHOT_CHUNK_BYTES { left - 1 } else { left.min(SNAPSHOT_CHUNK_BYTES) };
+                let mut content = Vec::new();
+                if body.by_ref().take(wanted).read_to_end(&mut content).map_err(unreadable)? == 0 {
+                    return Ok(());
+                }
+                left -= content.len() as u64;
+                self.send_chunk(content, boundary, None)?;
+            }
         }
         Ok(())
     }

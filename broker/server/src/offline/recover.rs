@@ -117,6 +117,13 @@ impl<'a> Recovery<'a> {
                 },
             )?);
         }
+        for group in groups.iter_mut().filter(|group| group.needs_recovery && !config.archive.url.is_empty())
+        {
+            group.warnings.push(format!(
+                "the recovered group will continue the archive {}; for a drill, set archive.url = \"\" first",
+                config.archive.url
+            ));
+        }
         Ok(Self { config, groups, _lock: lock })
     }
 

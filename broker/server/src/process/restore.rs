@@ -8,15 +8,19 @@
 //! | the data directory has groups, or another member of a group runs | refused: that is no new cluster |
 //! | the configuration has other groups or another size of segments than the backup | refused: handles and offsets would be wrong |
 //! | a file is damaged, or retained messages are missing ([`check`]) | refused |
-//! | the process ends half-way | all lies in `restoring/`, on which no broker starts; the next restore begins anew |
+//! | the process ends half-way | all lies in `restoring/`, on which no broker starts; the same restore continues there |
 //! | the time is before the backup is whole | refused, naming the earliest |
+//! | the time is after its end, or an object before it is missing | refused, naming the latest |
 //!
 //! Every check comes before the first write, so a rejected restore leaves the data directory as it was. Only series
 //! are verified while they are written, so that a bucket is downloaded once.
 
 mod check;
+mod import;
+mod stamps;
 mod target;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -24,28 +28,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_backup::{Backup, BackupError, GroupBackup, Layout, Store};
-use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
-use ledgermq_common::{FeatureLevel, GroupId, LogIndex, NodeId, PhysicalOffset, Term};
+use ledgermq_common::{GroupId, NodeId};
 use ledgermq_peers::{Connect as _, PeerTls};
-use ledgermq_proto::admin::backup_entries::{Entry, Kind};
-use ledgermq_proto::admin::{BackupBase, NodeAddresses, Roster};
-use ledgermq_proto::raft::GroupIdentity;
-use ledgermq_raft_store::EntryId;
-use ledgermq_raft_store::group::{Base, Founding, Import};
-use ledgermq_raft_store::io::RealDisk;
-use ledgermq_raft_store::store::{EntryKind, Identity, SnapshotBoundary, StoreConfig, StoredEntry};
-use ledgermq_state::{BrokerState, Command, ReleaseLog};
-use prost::Message as _;
+use ledgermq_proto::admin::{NodeAddresses, Roster};
 
 pub use self::check::{Gap, check};
-use self::target::Limit;
-pub use self::target::{Span, Target, open, span};
+pub use self::target::{Span, Target, check_objects, open, span};
 use super::StartError;
 use super::cluster_map::{self, MapKeeper};
 use super::data_dir::DataDir;
 use crate::config::{BrokerConfig, GroupEntry, NodeEntry};
-use crate::execution::{HostedGroup, roster};
+use crate::execution::HostedGroup;
 use crate::offline::recover;
 
 const UNFINISHED: &str = "restoring";
@@ -92,19 +87,6 @@ pub struct LogEnd {
     pub at: UnixMillis,
 }
 
-impl LogEnd {
-    /// Moves to `entry`, unless the restore ends before it.
-    fn advance(&mut self, entry: &Entry, saved: &GroupBackup, limit: &Limit) -> bool {
-        let stamp = Command::peek_stamp(&entry.payload).filter(|_| entry.kind() == Kind::Command);
-        let at = self.at.max(stamp.unwrap_or_default());
-        let is_restored = limit.includes(saved, entry, at);
-        if is_restored {
-            *self = Self { index: entry.index, at };
-        }
-        is_restored
-    }
-}
-
 /// Writes what `config`'s node restores of the backup in `from`.
 pub async fn restore(
     config: &BrokerConfig,
@@ -121,7 +103,7 @@ pub async fn restore(
         )));
     }
     let mut backup = open(from, target)?;
-    let limit = &Limit::choose(&mut backup, target)?;
+    let limit = &target::choose_checked(&mut backup, target)?;
     backup.warnings.iter().for_each(ledgermq_common::output::note);
     let cut_at = limit.cut.as_ref().map(|cut| UnixMillis(cut.at_ms));
     let mut groups = match_groups(config, &backup, target.until).map_err(RestoreError::Refused)?;
@@ -133,10 +115,8 @@ pub async fn restore(
         refuse_running(config, entry).await?;
     }
     let needed_bytes = here.iter().map(|(_, saved)| saved.restored_bytes()).sum();
-    // The space of an interrupted restore is freed first.
-    if !unfinished.exists() {
-        refuse_small_disk(root, needed_bytes)?;
-    }
+    // What an interrupted restore has written is used again, or freed first.
+    refuse_small_disk(root, import::used_bytes(&unfinished)?, needed_bytes)?;
     // Only `add-group` gives such a group the settings of the consumer groups.
     let mut standby = Vec::new();
     for (entry, saved) in &groups {
@@ -154,28 +134,44 @@ pub async fn restore(
     let data_dir = DataDir::claim(root, &config.cluster.name, config.node_id())?;
     // A broker may have run there while the backup was verified.
     refuse_data(root, &finished)?;
-    if unfinished.exists() {
-        fs::remove_dir_all(&unfinished)?;
-        data_dir.create_durably(&unfinished)?;
-        refuse_small_disk(root, needed_bytes)?;
-    }
     data_dir.create_durably(&unfinished)?;
+    import::discard_others(&unfinished, &Vec::from_iter(here.iter().map(|(_, saved)| *saved)), target)?;
+    for (_, saved) in &here {
+        ledgermq_common::output::note(limit.describe(saved));
+    }
     // The operator may have deleted only the groups of the old cluster.
     match fs::remove_file(root.join(cluster_map::FILE_NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }
+    // No log is finished before all are copied, because a finished one cannot be continued.
+    let mut copies = BTreeMap::new();
+    for (entry, saved) in &here {
+        let directory = unfinished.join(entry.id.to_string());
+        let copy = import::Copy::begin(config, &data_dir, saved, &directory, limit, target).await;
+        let error = match copy {
+            Ok(copy) => {
+                let accepted = accept(&copy.gap());
+                copies.insert(entry.id, copy);
+                accepted.err().map(RestoreError::from)
+            }
+            Err(error) => Some(error),
+        };
+        if let Some(error) = error {
+            for copy in copies.into_values() {
+                copy.interrupt().await;
+            }
+            return Err(error);
+        }
+    }
     let (maps, mut restored) = (MapKeeper::load(config), Vec::new());
-    for (entry, saved) in &groups {
+    for (entry, _) in &groups {
         let (node, mut end, is_standby) = (restored_on(entry), None, standby.contains(&entry.id));
         let mut gap = None;
-        if node == config.node.id {
+        if let Some(copy) = copies.remove(&entry.id) {
             let directory = unfinished.join(entry.id.to_string());
-            data_dir.create_durably(&directory.join("log"))?;
-            let (log_end, identity);
-            (log_end, identity, gap) = write_log(config, entry, saved, &directory, limit, is_standby).await?;
-            accept(&gap)?;
-            end = Some(log_end);
+            (gap, end) = (copy.gap(), Some(copy.end()));
+            let identity = copy.finish(config, entry, is_standby).await?;
             maps.note_replica(GroupId(entry.id), Some(identity));
             File::create(directory.join(NOT_REPLICATED))?.sync_all()?;
             File::open(&directory)?.sync_all()?;
@@ -274,109 +270,16 @@ async fn refuse_running(config: &BrokerConfig, group: &GroupEntry) -> Result<(),
 }
 
 /// A log that finds no room would wait for it.
-fn refuse_small_disk(root: &Path, needed: u64) -> Result<(), RestoreError> {
+fn refuse_small_disk(root: &Path, reusable: u64, needed: u64) -> Result<(), RestoreError> {
     let existing = root.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("."));
     let disk = rustix::fs::statvfs(existing).map_err(io::Error::from)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_add(reusable);
     if free >= needed {
         return Ok(());
     }
     Err(RestoreError::Refused(format!(
         "the restore needs {needed} bytes in storage.data_dir, and {free} are free"
     )))
-}
-
-async fn write_log(
-    config: &BrokerConfig,
-    group: &GroupEntry,
-    saved: &GroupBackup,
-    directory: &Path,
-    limit: &Limit,
-    is_standby: bool,
-) -> Result<(LogEnd, GroupIdentity, Option<Gap>), RestoreError> {
-    let store = StoreConfig {
-        segment_bytes: saved.segment_bytes(),
-        ..StoreConfig::in_directory(directory.join("log"))
-    };
-    let identity =
-        Identity { cluster: config.cluster.name.clone(), group: GroupId(group.id), node: config.node_id() };
-    let import = Import::begin(store, identity, Arc::new(RealDisk), base_of(saved)?).await?;
-    let (mut level, log_start) = match base_of(saved)? {
-        Some(base) => {
-            (BrokerState::feature_level_of_snapshot(base.body)?, base.boundary.next_physical_offset)
-        }
-        None => (FeatureLevel::FIRST, PhysicalOffset(0)),
-    };
-    let (mut end, mut initial_level, mut released) = (LogEnd::default(), None, PhysicalOffset(0));
-    'log: for chunk in saved.entries() {
-        let mut entries = Vec::new();
-        for entry in chunk? {
-            if !end.advance(&entry, saved, limit) {
-                // A group that is newer than the target still gets the feature level at which it began.
-                if end.at.get() == 0
-                    && let Some(Command::RaiseFeatureLevel(raise)) = check::short_command(&entry)
-                {
-                    level = level.max(raise.level);
-                    initial_level = Some(Command::RaiseFeatureLevel(raise).encode(end.at));
-                }
-                import.append(&entries).await?;
-                break 'log;
-            }
-            match check::short_command(&entry) {
-                Some(Command::RaiseFeatureLevel(raise)) => level = level.max(raise.level),
-                Some(Command::ReleaseLog(release)) => released = released.max(release.below),
-                _ => {}
-            }
-            entries.push(entry_from_wire(entry));
-        }
-        import.append(&entries).await?;
-        if limit.ends_at(saved, end.index) {
-            break;
-        }
-    }
-    let gap = (released < log_start).then(|| Gap { group: saved.name().to_owned(), log_start });
-    // A roster in the log names the nodes of the old cluster.
-    let new_roster = (saved.roster_version() > 0 && !is_standby).then(|| {
-        let nodes = config.nodes.iter().filter(|node| group.members.contains(&node.id));
-        Command::SetRoster(roster::of_nodes(saved.roster_version() + 1, nodes)).encode(end.at)
-    });
-    // Gives the missing messages up. Otherwise no other member could join, and every read of one would fail.
-    let release = gap.as_ref().map(|_| Command::ReleaseLog(ReleaseLog { below: log_start }).encode(end.at));
-    let members = group.members.iter().copied().map(NodeId).collect();
-    let import = import.with_founding(Founding { at: SystemClock.now(), members, is_repeat: false });
-    let commands = initial_level
-        .into_iter()
-        .chain(recover::begin_history(level, end.at))
-        .chain(new_roster)
-        .chain(release);
-    Ok((end, import.finish(config.advertised_peer(), commands).await?, gap))
-}
-
-fn base_of(saved: &GroupBackup) -> Result<Option<Base>, RestoreError> {
-    let Some(mut file) = saved.snapshot_file() else { return Ok(None) };
-    let base = BackupBase::decode(file.next_chunk()?.unwrap_or_default())?;
-    let boundary = SnapshotBoundary {
-        id: EntryId { term: Term(base.term), index: LogIndex(base.index) },
-        next_physical_offset: PhysicalOffset(base.next_physical_offset),
-        chain: base.chain,
-    };
-    Ok(Some(Base { boundary, membership: base.membership, body: Box::new(file) }))
-}
-
-fn entry_from_wire(entry: Entry) -> StoredEntry {
-    let kind = match entry.kind() {
-        Kind::Command => EntryKind::Normal,
-        Kind::Blank => EntryKind::Blank,
-        Kind::Membership => EntryKind::Membership,
-    };
-    let id = EntryId { term: Term(entry.term), index: LogIndex(entry.index) };
-    StoredEntry {
-        id,
-        leader_node: 0,
-        kind,
-        payload: entry.payload,
-        payload_at: PhysicalOffset(entry.physical_offset),
-    }
 }
 
 /// A broker would begin an empty cluster there.

@@ -53,6 +53,21 @@ impl KeptStore {
     }
 }
 
+/// Returns the lengths of the manifest and of each kept file at the start of a copy, and the whole copy again.
+pub fn sections_of_copy(mut from: SnapshotReader) -> io::Result<(Vec<u64>, SnapshotReader)> {
+    let (mut head, mut sections) = (read_array(&mut from)?.to_vec(), Vec::new());
+    if head == MAGIC {
+        let (length, mut encoded) = (read_array(&mut from)?, Vec::new());
+        from.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut encoded)?;
+        head.extend(length.iter().chain(&encoded));
+        let manifest =
+            Manifest::decode(&encoded.into()).ok_or_else(|| io::Error::other("damaged manifest"))?;
+        let stored = |bytes: &u64| pieces(*bytes).last().map_or(0, |pages| pages.end) * PAGE_BYTES as u64;
+        sections = [head.len() as u64].into_iter().chain(manifest.files.values().map(stored)).collect();
+    }
+    Ok((sections, Box::new(Cursor::new(head).chain(from))))
+}
+
 struct Pages<I> {
     ready: Cursor<Vec<u8>>,
     rest: I,

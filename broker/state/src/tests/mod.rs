@@ -44,6 +44,7 @@ mod quotas;
 mod record_batches;
 mod retention;
 mod retries;
+mod rewind;
 mod sending;
 #[expect(dead_code, reason = "the tests of whole brokers use the rest of it")]
 mod small_disk;

@@ -605,6 +605,10 @@ impl Leader {
             }
             Step::ChangeQuota(topic, rate) => self.propose_command(&super::quotas::change(*topic, *rate)),
             Step::Pass(ms) => self.replica.pass_ms(*ms),
+            Step::Rewind(ms) => {
+                self.replica.now = UnixMillis(self.replica.now.get() - ms);
+                self.propose_command(&Command::RewindTime(RewindTime { to: self.replica.now }));
+            }
             Step::Malformed(body) => {
                 let bytes = [&[1, 8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..], body].concat();
                 self.propose(Bytes::from(bytes));

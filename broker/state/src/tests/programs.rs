@@ -141,6 +141,7 @@ pub(super) enum Step {
     /// A topic and its rate; 0 deletes the rule.
     ChangeQuota(usize, u64),
     Pass(u64),
+    Rewind(u64),
     Malformed(Vec<u8>),
 }
 
@@ -173,6 +174,7 @@ pub(super) fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
         5 => (1u32..5, proptest::collection::vec((0u32..4, any::<u16>(), 0u64..60_000), 1..4))
             .prop_map(|(topic, messages)| Step::Delay { topic, messages }),
         3 => (0u64..20_000, 0u32..6).prop_map(|(beyond_ms, max)| Step::Fire(beyond_ms, max)),
+        1 => (0u64..200_000).prop_map(Step::Rewind),
         2 => any::<usize>().prop_map(Step::Recall),
         1 => (1u32..4, 1u32..5, 0u32..4, 0u64..20)
             .prop_map(|(group, topic, queue, offset)| Step::CommitOffset(group, topic, queue, offset)),

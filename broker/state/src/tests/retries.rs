@@ -360,6 +360,21 @@ fn a_group_that_has_leases_again_gets_what_waits_with_its_attempts() {
 }
 
 #[test]
+fn a_retry_keeps_its_delay_when_the_log_time_is_set_back() {
+    const AHEAD_MS: u64 = 8 * 3_600_000;
+    let mut bed = Bed::new();
+    let entry = bed.send("a");
+    bed.replica.pass_ms(AHEAD_MS);
+    assert_eq!(bed.fail(entry, 3, None), SendBackOutcome::Waits);
+    bed.fire();
+    super::rewind::rewind(&mut bed.replica, AHEAD_MS);
+    assert_eq!(bed.replica.state.next_timer(), Some(bed.replica.now.saturating_add_ms(10_000)));
+    bed.replica.pass_ms(10_000);
+    bed.fire();
+    assert_eq!((bed.replica.state.next_timer(), bed.replica.state.timers_pending()), (None, 0));
+}
+
+#[test]
 fn a_message_that_a_client_sent_to_the_retry_topic_holds_up_none_behind_it() {
     let mut bed = Bed::new();
     let (first, second) = (bed.send("a"), bed.send("b"));

@@ -112,6 +112,7 @@ fn start(
         administrator: has_users(features).then(administrator),
         faulty_network,
         network_seed: seed,
+        skewed_clocks: features.contains(&Feature::WrongClock),
         remoting: Remoting::Free,
         web: true,
         kafka: true,

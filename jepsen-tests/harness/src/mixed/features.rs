@@ -162,6 +162,8 @@ pub enum Feature {
     KeptDamage,
     /// The links of a broker are slow. Requires root and /dev/net/tun.
     SlowLink,
+    /// A broker starts with a clock that is hours or years off, and is asked to lead.
+    WrongClock,
 }
 
 pub type Features = BTreeSet<Feature>;

@@ -6,11 +6,15 @@
 //! | Module | Job |
 //! |---|---|
 //! | `node` | a broker process |
+//! | `clocks` | its system clock, and the comparison with the others |
 //! | `topology` | its list of broker groups, in place of the cluster map and the exchange of rosters |
 //! | `witness` | counts the steps, and checks the cuts |
 //! | `operator` | the operations, and what must hold after each |
 //! | `load` | the clients, and what they must receive |
 
+#[cfg(test)]
+mod clock_tests;
+mod clocks;
 mod load;
 mod node;
 mod operator;
@@ -65,6 +69,8 @@ pub struct Report {
 
 struct Cluster {
     seed: u64,
+    /// Otherwise each node has the true time.
+    compares_clocks: bool,
     network: Network,
     nodes: [Node; NODES],
     witness: Arc<Mutex<Witness>>,
@@ -76,19 +82,21 @@ fn group_name(id: u32) -> GroupName {
 
 /// The error is the first violation, with the steps of the last operation.
 pub fn run(seed: u64, crash: Crash) -> anyhow::Result<Report> {
-    simulate(seed, crash, operator::run)
+    simulate(seed, crash, false, operator::run)
 }
 
 fn simulate(
     seed: u64,
     crash: Crash,
+    compares_clocks: bool,
     client: impl AsyncFnOnce(&Cluster) -> anyhow::Result<()> + 'static,
 ) -> anyhow::Result<Report> {
     let cluster = Arc::new(Cluster {
         seed,
+        compares_clocks,
         network: Network::default(),
         nodes: std::array::from_fn(|index| Node::new(seed, index)),
-        witness: Arc::new(Mutex::new(Witness::new(crash))),
+        witness: Arc::new(Mutex::new(Witness::new(crash, !compares_clocks))),
     });
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ledgermq_broker::execution::agreement::Agreement;
 use ledgermq_broker::execution::{Beside, Executor, HostedGroup, Parts, Settings, Waiters, WakeLongPolls};
-use ledgermq_common::clock::Clock as _;
+use ledgermq_common::clock::Clock;
 use ledgermq_common::{GroupId, NodeId};
 use ledgermq_edge::Edge;
 use ledgermq_edge::routing::forward::server::forward_service;
@@ -21,6 +23,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use turmoil::net::TcpListener;
 
+use super::clocks::{self, MachineClock};
 use super::topology::{Phase, SimTopology};
 use super::witness::{TrueClock, Witnessed};
 use super::{Cluster, GROUPS, TICK_MS, group_name};
@@ -35,6 +38,9 @@ pub struct Node {
     pub disk: SimulatedDisk,
     /// What it has learned about the last broker group. It is durable, like the cluster map.
     pub last_group: Arc<Mutex<Phase>>,
+    pub clock: Arc<MachineClock>,
+    /// A process does not start while it is set.
+    pub is_off: AtomicBool,
     life: Mutex<Option<(Handle, Life)>>,
 }
 
@@ -42,6 +48,7 @@ pub struct Node {
 pub struct Life {
     pub edge: Edge,
     pub executor: Arc<Executor>,
+    pub agreement: Option<Arc<Agreement>>,
 }
 
 impl Node {
@@ -49,12 +56,18 @@ impl Node {
         Self {
             disk: SimulatedDisk::new(seed << 8 | index as u64),
             last_group: Arc::default(),
+            clock: Arc::default(),
+            is_off: AtomicBool::new(false),
             life: Mutex::default(),
         }
     }
 
     pub fn forget_life(&self) {
         *self.life.lock() = None;
+    }
+
+    pub fn agreement(&self) -> Option<Arc<Agreement>> {
+        self.life.lock().as_ref()?.1.agreement.clone()
     }
 
     pub fn replica(&self, group: u32) -> Option<Arc<HostedGroup>> {
@@ -77,11 +90,19 @@ impl Node {
 }
 
 pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
+    while cluster.nodes[index].is_off.load(Ordering::Relaxed) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let agreement = cluster.compares_clocks.then(|| clocks::start(&cluster, index));
+    let clock: Arc<dyn Clock> = match &agreement {
+        Some(agreement) => Arc::new(agreement.clock().clone()),
+        None => Arc::new(TrueClock),
+    };
     let (peers, stopping) = (PeerServer::new(), watch::Sender::new(false));
     let connect = Arc::new(SimConnect { network: cluster.network.clone(), host: host_name(index) });
     let executor = Arc::new(Executor::new(NodeId(node_number(index)), Vec::new(), Arc::default()));
     let topology = SimTopology::start(&cluster, index, &executor);
-    let edge = Edge::new(executor.clone(), topology, connect.clone(), Arc::new(TrueClock));
+    let edge = Edge::new(executor.clone(), topology, connect.clone(), Arc::clone(&clock));
     for (id, members) in GROUPS.into_iter().filter(|(_, members)| members.contains(&index)) {
         let waiters = Arc::new(Waiters::new(Arc::default()));
         let config =
@@ -104,20 +125,21 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
         };
         let group = Group::open(group_config(id, members, index), Arc::new(machine), environment).await?;
         peers.add(&group);
+        let mut settings = settings(index, &Plan::draw(0));
+        if let Some(agreement) = &agreement {
+            agreement.note_log_time(state.now(), true);
+            settings.retention.retention_ms = clocks::RETENTION_S * 1_000;
+        }
         let hosted = HostedGroup::new(Parts {
             name: group_name(id),
             records: Arc::new(group.clone()),
             group,
             state,
             waiters,
-            clock: Arc::new(TrueClock),
-            agreement: None,
+            clock: Arc::clone(&clock),
+            agreement: agreement.clone(),
             beside: Beside::InPlace,
-            settings: Settings {
-                auto_create_topics: false,
-                log_room_min_bytes: 0,
-                ..settings(index, &Plan::draw(0))
-            },
+            settings: Settings { auto_create_topics: false, log_room_min_bytes: 0, ..settings },
             metrics: Arc::default(),
             quotas: Arc::default(),
             stopping: stopping.subscribe(),
@@ -130,7 +152,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let incoming = ReceiverStream::new(accept_all(listener, cluster.network.clone(), host_name(index)));
     let server =
         PeerServer::transport().add_service(peers.service()).add_service(forward_service(executor.clone()));
-    *cluster.nodes[index].life.lock() = Some((Handle::current(), Life { edge, executor }));
+    *cluster.nodes[index].life.lock() = Some((Handle::current(), Life { edge, executor, agreement }));
     Ok(server.serve_with_incoming(incoming).await?)
 }
 

@@ -102,6 +102,32 @@ pub async fn eventually(mut attempt: impl AsyncFnMut() -> Result<()>) -> Result<
     }
 }
 
+fn leader(cluster: &Cluster, group: u32) -> Result<Arc<HostedGroup>> {
+    let mut replicas = cluster.nodes.iter().filter_map(|node| node.replica(group));
+    replicas.find(|replica| replica.leads()).with_context(|| format!("group {group} has no leader"))
+}
+
+pub async fn raise_level(cluster: &Cluster, level: FeatureLevel) -> Result<()> {
+    for (id, _) in GROUPS {
+        eventually(async || {
+            let node = &cluster.nodes[leader(cluster, id)?.group().node().get() as usize - 1];
+            node.call(|life| async move {
+                let raised = life
+                    .executor
+                    .group(&group_name(id))
+                    .context("a member")?
+                    .raise_feature_level(level)
+                    .await;
+                ensure!(raised.is_ok(), "{raised:?}");
+                Ok(())
+            })
+            .await
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 struct Operator<'a> {
     cluster: &'a Cluster,
     requester: usize,
@@ -109,7 +135,7 @@ struct Operator<'a> {
 
 pub async fn run(cluster: &Cluster) -> Result<()> {
     let mut operator = Operator { cluster, requester: cluster.seed as usize };
-    operator.raise_level(FeatureLevel::new(features::DIRECTORY.get() - 1)).await?;
+    raise_level(cluster, FeatureLevel::new(features::DIRECTORY.get() - 1)).await?;
     for operation in
         [Operation::Create("normal"), Operation::Create("fifo"), Operation::SetConsumerGroup(100)]
     {
@@ -146,7 +172,7 @@ impl Operator<'_> {
         use Operation::*;
         progress(loads).await?;
         self.begin("migration");
-        self.raise_level(FeatureLevel::NEWEST).await?;
+        raise_level(self.cluster, FeatureLevel::NEWEST).await?;
         self.settles(|it| it.has("normal", 2, 2).and(it.has("fifo", 2, 2))).await?;
 
         self.perform("create", Create("other"), |it| it.has("other", 2, 2)).await?;
@@ -207,27 +233,6 @@ impl Operator<'_> {
             .await
     }
 
-    async fn raise_level(&self, level: FeatureLevel) -> Result<()> {
-        for (id, _) in GROUPS {
-            eventually(async || {
-                let node = &self.cluster.nodes[self.leader(id)?.group().node().get() as usize - 1];
-                node.call(|life| async move {
-                    let raised = life
-                        .executor
-                        .group(&group_name(id))
-                        .context("a member")?
-                        .raise_feature_level(level)
-                        .await;
-                    ensure!(raised.is_ok(), "{raised:?}");
-                    Ok(())
-                })
-                .await
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
     /// Waits until all nodes run, no operation is open, and the goal holds.
     async fn settles(&self, goal: impl Fn(&Self) -> Result<()>) -> Result<()> {
         eventually(async || {
@@ -250,8 +255,7 @@ impl Operator<'_> {
     }
 
     fn leader(&self, group: u32) -> Result<Arc<HostedGroup>> {
-        let mut replicas = self.cluster.nodes.iter().filter_map(|node| node.replica(group));
-        replicas.find(|replica| replica.leads()).with_context(|| format!("group {group} has no leader"))
+        leader(self.cluster, group)
     }
 
     /// The first `groups` broker groups have the topic, and agree with each other and with the directory.

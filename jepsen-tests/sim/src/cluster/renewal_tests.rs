@@ -30,7 +30,7 @@ async fn send_one(Life { edge, .. }: Life) -> Result<()> {
     Ok(())
 }
 
-async fn give_up_lease(Life { edge, executor }: Life, terminates: bool) -> Result<()> {
+async fn give_up_lease(Life { edge, executor, .. }: Life, terminates: bool) -> Result<()> {
     let (topic, consumer_group) = (TopicName::parse(NAME)?, ConsumerGroupName::parse(NAME)?);
     let handle = receive(edge.clone(), NAME, true).await?[0].lease.context("no lease")?.handle;
     let leader = Arc::downgrade(&executor.group(&group_name(1)).context("no replica")?);
@@ -59,7 +59,7 @@ fn run(terminates: bool) -> Result<()> {
         let leader = cluster.nodes.iter().find(leads).context("no leader")?;
         leader.call(|life| give_up_lease(life, terminates)).await
     };
-    simulate(1, Crash { after_step: usize::MAX, victim: Victim::All }, client).map(drop)
+    simulate(1, Crash { after_step: usize::MAX, victim: Victim::All }, false, client).map(drop)
 }
 
 #[test]

@@ -32,6 +32,8 @@ impl Clock for TrueClock {
 
 pub struct Witness {
     crash: Crash,
+    /// The check of the cuts needs them.
+    has_true_stamps: bool,
     /// Its name, and the node that was asked.
     operation: Option<(&'static str, usize)>,
     steps: Vec<String>,
@@ -45,9 +47,19 @@ pub struct Witness {
 }
 
 impl Witness {
-    pub fn new(crash: Crash) -> Self {
+    pub fn new(crash: Crash, has_true_stamps: bool) -> Self {
         let (steps, times, victims, report) = Default::default();
-        Self { crash, operation: None, steps, times, victims, violation: None, is_recorded: false, report }
+        Self {
+            crash,
+            has_true_stamps,
+            operation: None,
+            steps,
+            times,
+            victims,
+            violation: None,
+            is_recorded: false,
+            report,
+        }
     }
 
     pub fn begin(&mut self, operation: &'static str, requester: usize) {
@@ -70,7 +82,9 @@ impl Witness {
         let kind = Command::required_level(&entry.payload).expect("a command").command;
         let event = format!("{now}: {kind} is entry {index} of group {group}, on node {node}");
         self.report.trace_hash = xxh3_64_with_seed(event.as_bytes(), self.report.trace_hash);
-        if let Command::RecordCut(cut) = command {
+        if let Command::RecordCut(cut) = command
+            && self.has_true_stamps
+        {
             self.check(&cut);
         }
         let is_step = !NOT_STEPS.iter().any(|prefix| kind.starts_with(prefix));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ledgermq_admin::node::PeerReply;
 use ledgermq_admin::{CUT_PAUSE_MAX, Cutter};
 use ledgermq_backup::Layout;
-use ledgermq_backup::series::{self, Series, Survey};
+use ledgermq_backup::series::{self, Series, Survey, Tail};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
 use ledgermq_common::{LogIndex, features};
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Archiver, LogCopy, Result, TICK};
 use crate::admin::{at_leader, health};
+use crate::execution::agreement::Limit;
 
 /// The archive holds up to this part of its retention in addition.
 const BASES_PER_RETENTION: u64 = 4;
@@ -21,10 +22,24 @@ const BASES_PER_RETENTION: u64 = 4;
 const BASE_INTERVAL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 const CUT_WITHIN: Duration = Duration::from_secs(5);
+/// A longer series is listed less often, so that the cost of listing does not grow with it.
+const LISTED_PER_CHECK: usize = 20_000;
+
+/// What this leader's earlier checks have found in a series.
+#[derive(Default)]
+struct Progress {
+    series: Option<Series>,
+    tail: Option<Tail>,
+    /// Checks that may list only the tail.
+    short_checks: usize,
+    /// In which the log after the newest base begins.
+    base_segment: Option<u64>,
+    verified_base: Option<u64>,
+}
 
 impl Archiver<'_> {
     pub(super) async fn keep_checking(&self) {
-        let mut due = Instant::now();
+        let (mut due, mut progress) = (Instant::now(), Progress::default());
         loop {
             sleep(TICK).await;
             // It fails while another broker group is down, which is reported by itself.
@@ -32,12 +47,21 @@ impl Archiver<'_> {
                 self.needs_cut.store(false, Ordering::Relaxed);
             }
             let series = self.current.lock().clone();
-            let Some(series) = series.filter(|_| due <= Instant::now() && self.is_in_service()) else {
+            let Some(mut series) = series.filter(|_| self.is_in_service()) else { continue };
+            if progress.series.as_ref() != Some(&series) {
+                progress = Progress { series: Some(series.clone()), ..Progress::default() };
+            }
+            // Set again by the check, so that a failure is retried only when it is due.
+            let is_urgent = progress.base_segment.take_if(|segment| self.outgrows_disk(*segment)).is_some();
+            if Instant::now() < due && !is_urgent {
                 continue;
-            };
-            let checked = self.check(&series).await;
+            }
+            series.shares_parts = self.shares_parts();
+            let checked = self.check(&series, &mut progress, is_urgent).await;
             due = Instant::now()
                 + self.check_interval().min(if checked.is_ok() { Duration::MAX } else { RETRY_AFTER });
+            // A failed deletion costs only space, and is not repeated sooner.
+            let checked = checked.and_then(|expired| expired);
             self.report(checked, |status| &mut status.check_error);
         }
     }
@@ -51,7 +75,8 @@ impl Archiver<'_> {
         Ok(())
     }
 
-    async fn check(&self, series: &Series) -> Result {
+    /// The inner error is one that an early retry would not end.
+    async fn check(&self, series: &Series, progress: &mut Progress, is_urgent: bool) -> Result<Result> {
         let store = &self.archive.store;
         let newest = self.find_series().await;
         if !newest.as_ref().is_ok_and(|newest| newest == series) {
@@ -60,6 +85,25 @@ impl Archiver<'_> {
             return Err(format!("{series} is no longer the newest series; continuing in {}", newest?).into());
         }
         series::claim(store, self.node.cluster(), Layout::Archive).await?;
+        let all = Series::all(store, self.hosted.id().get()).await?;
+        let unrivalled = || {
+            match all.iter().find(|other| other.overlaps(series)) {
+            Some(rival) => Err(format!(
+                "another history of this broker group has written {rival} at the same time, so a restore needs \
+                 --series {}; if that was a drill, delete it",
+                series.folder()
+            )
+            .into()),
+            None => Ok(()),
+        }
+        };
+        if let Some(tail) = progress.tail.take().filter(|_| progress.short_checks > 0 && !is_urgent) {
+            (progress.tail, progress.short_checks) =
+                (series.follow_tail(tail).await?, progress.short_checks - 1);
+            if progress.tail.is_some() {
+                return Ok(unrivalled());
+            }
+        }
         let mut survey = series.survey().await?;
         let first_local = self.hosted.group().status().purged.map_or(0, |purged| purged.get() + 1);
         if self.needs_base(&survey, first_local) {
@@ -77,18 +121,32 @@ impl Archiver<'_> {
         if !local.is_empty() {
             survey = series.survey().await?;
         }
-        let all = Series::all(store, self.hosted.id().get()).await?;
         let horizon_ms = self.horizon_ms().await?;
         self.report_gaps(series, &survey, &all);
         let start = survey.newest_base().map_or(0, |base| base.index);
         if let Some(gap) = survey.gaps().find(|gap| gap.last >= start) {
             return Err(format!("{series}: {gap}").into());
         }
+        progress.base_segment = survey.newest_base_segment();
         if horizon_ms > 0 {
             at_leader::confirm_leadership(self.hosted).await?;
-            survey.expire(horizon_ms, &all).await?;
+            if let Err(error) = survey.expire_after(horizon_ms, &all, &mut progress.verified_base).await {
+                return Ok(Err(format!(
+                    "{error}; if nothing may be deleted there, set archive.retention_s = 0"
+                )
+                .into()));
+            }
         }
-        Ok(())
+        (progress.tail, progress.short_checks) = (survey.tail(), survey.object_count() / LISTED_PER_CHECK);
+        Ok(unrivalled())
+    }
+
+    /// A restore writes all the log after its base, also what this disk has released. That must leave it room.
+    fn outgrows_disk(&self, base_segment: u64) -> bool {
+        let group = self.hosted.group();
+        let (status, segment_bytes) = (group.status(), group.segment_bytes());
+        let released = (status.physical_start.get() / segment_bytes).saturating_sub(base_segment);
+        released > 0 && released * segment_bytes > status.room_bytes / 2
     }
 
     /// A new base helps only if retention has released the log up to a later snapshot.
@@ -100,14 +158,20 @@ impl Archiver<'_> {
         };
         let has_lost_entries = survey.gaps().any(|gap| gap.last >= newest.index && gap.first() < first_local);
         newest.index < first_local
-            && (has_lost_entries || self.now_ms().abs_diff(newest.taken_ms) >= interval_ms)
+            && (has_lost_entries
+                || survey.newest_base_segment().is_some_and(|segment| self.outgrows_disk(segment))
+                || self.now_ms().abs_diff(newest.taken_ms) >= interval_ms)
     }
 
     /// The oldest time that must stay restorable, or 0. It counts from the broker group whose archive is furthest behind,
     /// because a restore needs all of them at one time.
     async fn horizon_ms(&self) -> Result<u64> {
-        let retention_s = self.node.config().archive.retention_s;
-        if retention_s == 0 {
+        let retention_ms = self.hosted.limit(
+            Limit::ArchiveRetentionS,
+            1_000,
+            self.node.config().archive.retention_s * 1_000,
+        );
+        if retention_ms == 0 || !self.hosted.may_delete() {
             return Ok(0);
         }
         let Some(mut latest_ms) = self.earliest_clock_ms().await else { return Ok(0) };
@@ -115,7 +179,7 @@ impl Archiver<'_> {
             let all = Series::all(&self.archive.store, id).await?;
             latest_ms = latest_ms.min(all.iter().map(Series::latest_ms).max().unwrap_or(0));
         }
-        Ok(latest_ms.saturating_sub(retention_s * 1000))
+        Ok(latest_ms.saturating_sub(retention_ms).min(self.hosted.pauses().cutoff(retention_ms).get()))
     }
 
     /// A leader whose clock is ahead expires messages early, so it must not expire their restore points too. `None` if

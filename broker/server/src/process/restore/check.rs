@@ -10,9 +10,10 @@ use ledgermq_proto::admin::backup_entries::{Entry, Kind};
 use ledgermq_state::Command;
 use prost::Message as _;
 
-use super::{Limit, LogEnd, RestoreError};
+use super::RestoreError;
+use super::target::{Cursor, Limit};
 
-/// Longer than any `ReleaseLog` or `RaiseFeatureLevel` command; spares decoding the messages.
+/// Longer than any `ReleaseLog`, `RewindTime` or `RaiseFeatureLevel` command; spares decoding the messages.
 const SHORT_BYTES_MAX: usize = 64;
 
 /// A backup retains messages from before the start of its log.
@@ -41,10 +42,10 @@ pub(super) fn find_gap(saved: &GroupBackup, limit: &Limit) -> Result<Option<Gap>
             PhysicalOffset(BackupBase::decode(file.next_chunk()?.unwrap_or_default())?.next_physical_offset);
         while file.next_chunk()?.is_some() {}
     }
-    let (mut released, mut end) = (PhysicalOffset(0), LogEnd::default());
+    let (mut released, mut cursor) = (PhysicalOffset(0), Cursor::new(saved, limit));
     'log: for chunk in saved.entries() {
         for entry in chunk? {
-            if !end.advance(&entry, saved, limit) {
+            if !cursor.advance(&entry) {
                 break 'log;
             }
             if let Some(Command::ReleaseLog(release)) = short_command(&entry) {

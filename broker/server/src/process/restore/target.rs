@@ -3,11 +3,13 @@
 //! The choice depends only on the backup and the target, so all nodes that restore a broker group agree on it.
 
 use ledgermq_backup::{Backup, Cut, GroupBackup, Layout, Point, Store};
-use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_common::times::date_of;
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
 use ledgermq_state::Command;
 
+use super::check::short_command;
+use super::stamps::{Stamps, stamp_of};
 use super::{LogEnd, RestoreError};
 
 /// The search for a cut in an archive first reads this much of the home group's log.
@@ -16,6 +18,10 @@ const SEARCH_WINDOW_MS: u64 = 60_000;
 const CUT_LOGGED_WITHIN_MS: u64 = 10_000;
 /// To leave out archived entries of a longer period, the operator must say so.
 const LEFT_OUT_MS_MAX: u64 = 60_000;
+/// Times are printed in whole seconds.
+const ROUNDING_MS: u64 = 1_000;
+/// An archive that is further ahead of this machine was dated by a wrong clock.
+const AHEAD_MS_MAX: u64 = 10 * 60_000;
 
 /// The default is the last run of the backup.
 #[derive(Debug, Clone, Copy, Default)]
@@ -101,10 +107,10 @@ impl Limit {
         if saved.snapshot_file().is_some() {
             return Ok(true);
         }
-        let mut end = LogEnd::default();
+        let mut cursor = Cursor::new(saved, self);
         for chunk in saved.entries() {
             for entry in chunk? {
-                if !end.advance(&entry, saved, self) {
+                if !cursor.advance(&entry) {
                     return Ok(false);
                 }
                 if entry.kind() == Kind::Command && is_wanted(&entry) {
@@ -115,26 +121,128 @@ impl Limit {
         Ok(false)
     }
 
-    /// `at` is the log time at the entry.
-    pub fn includes(&self, saved: &GroupBackup, entry: &Entry, at: UnixMillis) -> bool {
-        match self.cut.as_ref().and_then(|cut| cut.ends.get(&saved.id())) {
-            // After a recovery, entries of a later term have the indexes of the lost ones.
-            Some(&(term, index)) => entry.term <= term && entry.index <= index,
-            None => self.until.is_none_or(|until| at <= until) || entry.index <= saved.earliest().index,
-        }
+    /// Says beforehand what the restore of a group will reach.
+    pub fn describe(&self, saved: &GroupBackup) -> String {
+        let series = if saved.series().is_empty() {
+            String::new()
+        } else {
+            format!(" from series {}", saved.series())
+        };
+        let latest = UnixMillis(saved.latest().taken_ms);
+        let reach = if self.cut.is_some() { self.until } else { self.until.map(|until| until.min(latest)) };
+        format!("{}: restoring{series} up to {}", saved.name(), date_of(reach.unwrap_or(latest)))
     }
+}
+
+/// Walks through the log of one group up to a limit.
+pub(super) struct Cursor<'a> {
+    saved: &'a GroupBackup,
+    limit: &'a Limit,
+    stamps: Stamps,
+    pub end: LogEnd,
+}
+
+impl<'a> Cursor<'a> {
+    pub fn new(saved: &'a GroupBackup, limit: &'a Limit) -> Self {
+        Self { saved, limit, stamps: Stamps::default(), end: LogEnd::default() }
+    }
+
+    /// Moves to `entry`, unless the restore ends before it.
+    pub fn advance(&mut self, entry: &Entry) -> bool {
+        let (saved, limit, stamp) = (self.saved, self.limit, stamp_of(entry).unwrap_or(0));
+        let is_restored = match (limit.cut.as_ref().and_then(|cut| cut.ends.get(&saved.id())), limit.until) {
+            // After a recovery, entries of a later term have the indexes of the lost ones.
+            (Some(&(term, index)), _) => entry.term <= term && entry.index <= index,
+            (None, Some(until)) => {
+                entry.index <= saved.earliest().index
+                    || !self.stamps.is_after(saved, entry.index, stamp, until.get())
+            }
+            (None, None) => true,
+        };
+        if is_restored {
+            let at = match short_command(entry) {
+                Some(Command::RewindTime(rewind)) => rewind.to,
+                _ => self.end.at.max(UnixMillis(stamp)),
+            };
+            self.end = LogEnd { index: entry.index, at };
+        }
+        is_restored
+    }
+}
+
+/// Fails if an object is missing that a restore to this time needs, and names the last time before it. Reads nothing.
+pub fn check_objects(backup: &Backup, until: Option<UnixMillis>) -> Result<(), RestoreError> {
+    let until_ms = until.map_or(u64::MAX, UnixMillis::get);
+    let gaps = backup.groups.iter().filter_map(|saved| Some((saved.first_gap(until_ms)?, saved)));
+    let first = gaps
+        .filter(|((_, complete_ms), _)| *complete_ms < until_ms)
+        .min_by_key(|((_, complete_ms), _)| *complete_ms);
+    let Some(((missing, complete_ms), saved)) = first else { return Ok(()) };
+    let way_out = match complete_ms > saved.earliest().taken_ms {
+        true => format!("restore what precedes them with --until {}", date_of(UnixMillis(complete_ms))),
+        false => "use another copy".to_owned(),
+    };
+    Err(RestoreError::Refused(format!(
+        "{}: in series {}, {missing}. If the bucket is a replica, wait for them; otherwise {way_out}",
+        saved.name(),
+        saved.series()
+    )))
+}
+
+/// As [`Limit::choose`], and fails unless the restore reaches the target.
+pub(super) fn choose_checked(backup: &mut Backup, target: Target) -> Result<Limit, RestoreError> {
+    let (limit, objects) = (Limit::choose(backup, target), check_objects(backup, target.until));
+    // A cut may end before the missing objects.
+    let is_spared = |limit: &Limit| {
+        let complete =
+            backup.groups.iter().filter_map(|saved| saved.first_gap(u64::MAX)).map(|(_, ms)| ms).min();
+        limit.cut.as_ref().is_some_and(|cut| Some(cut.at_ms) <= complete)
+    };
+    if !limit.as_ref().is_ok_and(is_spared) {
+        objects?;
+    }
+    let limit = limit?;
+    let Some(until) = target.until else { return Ok(limit) };
+    let latest = || {
+        backup
+            .groups
+            .iter()
+            .filter(|saved| limit.cut.as_ref().is_none_or(|cut| cut.ends.contains_key(&saved.id())))
+    };
+    let latest = || latest().map(|saved| saved.latest().taken_ms);
+    let newest_ms = latest().max().unwrap_or(0);
+    if backup.layout == Layout::Archive && newest_ms > SystemClock.now().get() + AHEAD_MS_MAX {
+        return Err(RestoreError::Refused(format!(
+            "--until: the archive ends at {}, which is in the future, so a clock is wrong and times cannot be compared. \
+             Check this machine's clock, or restore everything without --until",
+            date_of(UnixMillis(newest_ms))
+        )));
+    }
+    let reach_ms = latest().min().unwrap_or(0).max(limit.cut.as_ref().map_or(0, |cut| cut.at_ms));
+    if until.get() > reach_ms + ROUNDING_MS {
+        let (asked, reach) = (date_of(until), date_of(UnixMillis(reach_ms)));
+        let why =
+            format!("--until {asked} is beyond this copy of the log, which is complete only up to {reach}");
+        if !target.ignores_cuts {
+            return Err(RestoreError::Refused(format!("{why}. Accept that with --until {reach}")));
+        }
+        backup.warnings.push(why);
+    }
+    Ok(limit)
 }
 
 /// The last cut up to `until`. `None` if the cluster then had one broker group, or took no cuts.
 fn logged_cut(backup: &Backup, until: UnixMillis) -> Result<Option<Cut>, RestoreError> {
     let Some(home) = backup.groups.first() else { return Ok(None) };
-    let (mut last, mut next) = (None, None);
+    let (mut last, mut next, mut stamps) = (None, None, Stamps::default());
     'log: for chunk in home.entries() {
         for entry in chunk?.iter().filter(|it| it.kind() == Kind::Command) {
-            let Some(cut) = cut_in(entry) else {
+            let cut = cut_in(entry);
+            let at_ms = cut.as_ref().map_or(stamp_of(entry).unwrap_or(0), |cut| cut.at_ms);
+            let is_after = stamps.is_after(home, entry.index, at_ms, until.get());
+            let Some(cut) = cut.filter(|cut| is_after || cut.at_ms <= until.get()) else {
                 // Files after the target may be damaged, so a cluster without cuts does not read them.
-                if backup.cut.is_none() && last.is_none() && Command::peek_stamp(&entry.payload) > Some(until)
-                {
+                if backup.cut.is_none() && last.is_none() && is_after {
                     break 'log;
                 }
                 continue;
@@ -172,6 +280,7 @@ pub fn open(from: &Store, target: Target) -> Result<Backup, RestoreError> {
     let backup = Backup::open_at(from, target.until)?;
     if backup.layout == Layout::Archive
         && !target.ignores_cuts
+        && check_objects(&backup, target.until).is_ok()
         && matches!(archived_cut(&backup, target.until), Err(RestoreError::Refused(_)))
         && let Some(reached) = backup.groups.iter().map(|group| UnixMillis(group.latest().taken_ms)).min()
         && target.until.is_none_or(|until| reached < until)
@@ -252,12 +361,16 @@ fn visit_cuts(
     until_ms: u64,
     mut goes_on: impl FnMut(Cut) -> bool,
 ) -> Result<(), RestoreError> {
+    let mut stamps = Stamps::default();
     for chunk in home.entries_since(since_ms) {
         for entry in chunk?.iter().filter(|it| it.kind() == Kind::Command) {
-            // A log time stays in the future after a leader's clock was wrong, but no entry is newer than its upload.
-            let is_late = Command::peek_stamp(&entry.payload)
-                .is_some_and(|at| (until_ms..=home.latest().taken_ms).contains(&at.get()));
-            if cut_in(entry).map_or(is_late, |cut| !goes_on(cut)) {
+            let cut = cut_in(entry);
+            let at_ms = cut.as_ref().map_or(stamp_of(entry).unwrap_or(0), |cut| cut.at_ms);
+            // No entry is newer than its upload.
+            let is_possible = at_ms <= home.latest().taken_ms;
+            let is_late = is_possible && stamps.is_after(home, entry.index, at_ms, until_ms);
+            let is_misdated = !is_late && at_ms > until_ms;
+            if cut.filter(|_| !is_misdated).map_or(is_late, |cut| !goes_on(cut)) {
                 return Ok(());
             }
         }
@@ -410,7 +523,7 @@ mod tests {
         assert!(choose(35).err().unwrap().to_string().contains("lacks a part of the cut"));
         let (limit, groups) = choose(19).unwrap();
         let includes = |(term, index)| {
-            limit.includes(&groups[1], &Entry { term, index, ..Entry::default() }, UnixMillis(99))
+            Cursor::new(&groups[1], &limit).advance(&Entry { term, index, ..Entry::default() })
         };
         assert_eq!([(1, 5), (1, 6), (2, 5)].map(includes), [true, false, false]);
     }

@@ -250,6 +250,7 @@ impl Operator {
                 }
             }
             Feature::SlowLink => self.slow_links(node).await?,
+            Feature::WrongClock => self.start_with_wrong_clock(node).await?,
             other => bail!("{other} is not a step"),
         }
         self.context.exercised.lock().insert(feature);
@@ -554,6 +555,20 @@ impl Operator {
         let mut nodes = self.site.nodes();
         nodes.sort_by_key(|node| !first.contains(node));
         self.start(&nodes)
+    }
+
+    async fn start_with_wrong_clock(&mut self, node: u64) -> anyhow::Result<()> {
+        let hours: i64 = self.choose(&[8, 4 * 24, 3 * 365 * 24, -8, -3 * 365 * 24]);
+        self.context.log("", format!("the clock of node {node} is {hours:+} h off"));
+        self.kill(&[node], false)?;
+        self.site.cluster.clock(Broker(node))?.step_to(hours * 3_600_000)?;
+        self.start(&[node])?;
+        self.wait(HOLD).await?;
+        // It is rejected, or the node gives the leadership away.
+        drop(self.site.cluster.transfer(&group_name(1), Broker(node)).await);
+        self.wait(HOLD).await?;
+        self.context.log("", format!("the clock of node {node} is corrected"));
+        self.site.cluster.clock(Broker(node))?.step_to(0)
     }
 
     async fn slow_links(&mut self, node: u64) -> anyhow::Result<()> {
