@@ -66,6 +66,7 @@ codes! {
     SettingDiffers "setting_differs",
     MixedVersions "mixed_versions",
     MembersOutdated "members_outdated",
+    PeerAddressShared "peer_address_shared",
     GroupUnlisted "group_unlisted",
     CertificateExpiring "certificate_expiring",
     AccessProblem "access_problem",

@@ -5,7 +5,7 @@
 //!     head.json                             how far the series reaches at least
 //!     base/<next index>.json                a start for a restore: its snapshot's parts, if it has a snapshot
 //!     base/<next index>-<part>-<seal>.snapshot
-//!     base/shared-<SHA-256>.snapshot        from feature level 5: a part that several snapshots may have
+//!     base/shared-snapshot-part-<SHA-256>.snapshot   from feature level 5; several snapshots may have it
 //!     log/<first>-<last>-<chain before>-<chain after>-<segment>-<time>-<seal>.log
 //! ```
 //!
@@ -40,7 +40,7 @@ use crate::chunk_file::Seal;
 use crate::{CONTENTS, Contents, Cut, Layout, Point, Result, Store, json_file};
 
 const HEAD: &str = "head.json";
-const SHARED_PREFIX: &str = "shared-";
+const SHARED_PREFIX: &str = "shared-snapshot-part-";
 /// Of the clocks that date two series.
 pub const CLOCK_TOLERANCE_MS: u64 = 5_000;
 

@@ -6,6 +6,7 @@ pub const SHARED_KEYS: &[&str] = &[
     "cluster.cut_interval_ms",
     "archive.url",
     "archive.retention_s",
+    "storage.segment_size_bytes",
     "topics.auto_create",
     "topics.auto_create_max",
     "topics.default_queues",

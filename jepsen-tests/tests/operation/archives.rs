@@ -128,7 +128,7 @@ async fn a_recovery_begins_a_new_series_and_its_lost_tail_stays_restorable() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_points_expire_only_when_the_clocks_of_all_nodes_say_so() -> Result<()> {
+async fn restore_points_expire_by_their_age_and_never_by_wrong_clocks() -> Result<()> {
     const MONTH_MS: u32 = 30 * 24 * 3_600_000;
     let directory = tempfile::tempdir()?;
     let archive = directory.path();
@@ -147,31 +147,46 @@ async fn restore_points_expire_only_when_the_clocks_of_all_nodes_say_so() -> Res
     send(&mut bed, "new").await?;
     archived(&bed, archive).await?;
 
-    let later_ms = SystemClock.now().get() + u64::from(MONTH_MS);
-    let ended_series = |bed: &Bed| {
+    let ended_series = |bed: &Bed, since_ms: u64| {
         let checked = restore(bed, archive, &["--check"])?;
-        ensure!(checked["to_ms"].as_u64() >= Some(later_ms), "{checked}");
+        ensure!(checked["to_ms"].as_u64() >= Some(since_ms), "{checked}");
         checked["earlier"].as_array().map(Vec::len).context("earlier")
     };
+    let is_kept = async |bed: &Bed, since_ms: u64| {
+        eventually(async || ended_series(bed, since_ms)).await?;
+        // A check replaces missing objects before it expires any, so the second repair shows that a whole check has run.
+        let series = std::fs::read_dir(archive.join("1"))?.flatten().map(|entry| entry.path()).max();
+        let log = series.context("no series")?.join("log");
+        for _ in 0..2 {
+            let paths = Vec::from_iter(std::fs::read_dir(&log)?.flatten().map(|entry| entry.path()));
+            let mut objects = paths.iter().filter(|path| path.extension().is_some_and(|of| of == "log"));
+            objects.try_for_each(std::fs::remove_file)?;
+            assert_eq!(eventually(async || ended_series(bed, since_ms)).await?, 1);
+        }
+        anyhow::Ok(())
+    };
+    let now_ms = SystemClock.now().get();
+    bed.cluster.kill(Broker(1))?;
     bed.cluster.clock(Broker(1))?.step_to(MONTH_MS.into())?;
-    bed.restart(Broker(1)).await?;
-    bed.cluster.transfer("group-1", Broker(1)).await?;
-    eventually(async || ended_series(&bed)).await?;
-    // A check replaces missing objects before it expires any, so the second repair shows that a whole check has run.
-    let series = std::fs::read_dir(archive.join("1"))?.flatten().map(|entry| entry.path()).max();
-    let log = series.context("no series")?.join("log");
-    for _ in 0..2 {
-        let paths = Vec::from_iter(std::fs::read_dir(&log)?.flatten().map(|entry| entry.path()));
-        let mut objects = paths.iter().filter(|path| path.extension().is_some_and(|of| of == "log"));
-        objects.try_for_each(std::fs::remove_file)?;
-        assert_eq!(eventually(async || ended_series(&bed)).await?, 1);
-    }
+    bed.cluster.restart(Broker(1))?;
+    says(&bed, Broker(1), "agree against this node's clock").await?;
+    is_kept(&bed, now_ms).await?;
 
+    let later_ms = now_ms + u64::from(MONTH_MS);
+    bed.cluster.kill_all(&[1, 2, 3].map(Broker))?;
     for node in [Broker(2), Broker(3)] {
         bed.cluster.clock(node)?.step_to(MONTH_MS.into())?;
+    }
+    start(&mut bed, &[1, 2, 3]).await?;
+    send(&mut bed, "later").await?;
+    finds(&bed, "time_jumped", "has jumped").await?;
+    is_kept(&bed, later_ms).await?;
+
+    bed.cluster.override_setting("archive.retention_s=1".to_owned());
+    for node in (1..=3).map(Broker) {
         bed.restart(node).await?;
     }
-    eventually(async || (ended_series(&bed)? == 0).then_some(()).context("the series is kept")).await?;
+    eventually(async || (ended_series(&bed, later_ms)? == 0).then_some(()).context("the series is kept")).await?;
     bed.passed().await
 }
 

@@ -23,6 +23,15 @@ fn restart_ahead(bed: &mut Bed, node: Member, ahead_ms: i64) -> Result<()> {
     bed.cluster.restart(node)
 }
 
+async fn bed_of_fifth_release() -> Result<Bed> {
+    let old = released::binary(released::FIFTH)?;
+    Bed::stable(|plan| {
+        plan.binaries = (1..=3).map(|node| (Broker(node), old.clone())).collect();
+        plan.skewed_clocks = true;
+    })
+    .await
+}
+
 async fn log_time_is_right(bed: &Bed, node: Member) -> Result<()> {
     let metrics = http_get(&bed.cluster.http_address(node)?, "/metrics").await?.body;
     let sample = metrics.lines().find(|line| line.starts_with("ledgermq_log_time_seconds"));
@@ -55,9 +64,7 @@ async fn a_node_with_a_wrong_clock_does_not_lead_and_sends_go_on_when_another_is
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_both_releases_outvote_a_wrong_clock() -> Result<()> {
-    let old = released::binary(released::FIFTH)?;
-    let mut bed =
-        Bed::make(|plan| (plan.binary, plan.nameservers, plan.skewed_clocks) = (old, 0, true)).await?;
+    let mut bed = bed_of_fifth_release().await?;
     let mut sent = send(&mut bed, "before").await?;
     for (node, ahead_ms) in [(Broker(1), 96 * HOUR_MS), (Broker(2), 0)] {
         bed.cluster.set_binary(node, binary()?);
@@ -75,9 +82,7 @@ async fn nodes_of_both_releases_outvote_a_wrong_clock() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_the_fifth_release_stamped_ahead_is_rolled_to_the_right_time() -> Result<()> {
     const DELAY: Duration = Duration::from_secs(3);
-    let old = released::binary(released::FIFTH)?;
-    let mut bed =
-        Bed::stable(|plan| (plan.binary, plan.nameservers, plan.skewed_clocks) = (old, 1, true)).await?;
+    let mut bed = bed_of_fifth_release().await?;
     bed.admin(&["topic", "create", "timers", "--type", "delay"])?;
     let mut sent = send(&mut bed, "before").await?;
     restart_ahead(&mut bed, Broker(1), 8 * HOUR_MS)?;

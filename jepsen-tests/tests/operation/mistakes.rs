@@ -12,7 +12,7 @@ use ledgermq_client::Message;
 use ledgermq_cluster::Member::{self, Broker};
 use ledgermq_cluster::http_get;
 use ledgermq_jepsen_tests::bed::{Bed, binary};
-use ledgermq_proto::admin::{CheckHealthRequest, Finding};
+use ledgermq_proto::admin::{CheckHealthRequest, Finding, Severity};
 use parking_lot::Mutex;
 use toml::Value;
 
@@ -85,14 +85,16 @@ fn literal(bed: &Bed, text: &str) -> Result<Value> {
     Ok(text.replace("DIR", &bed.cluster.dir().display().to_string()).parse()?)
 }
 
-async fn findings(bed: &Bed) -> Result<Vec<Finding>> {
+/// The warnings and critical findings of `doctor`.
+async fn problems(bed: &Bed) -> Result<Vec<Finding>> {
     let admin = connect(&bed.cluster.access_point(Broker(1))?).await?.admin();
-    Ok(admin.check_health(CheckHealthRequest::default()).await?.findings)
+    let findings = admin.check_health(CheckHealthRequest::default()).await?.findings;
+ Ok(findings.into_iter().filter(|it| it.severity() > Severity::Notice).collect())
 }
 
 /// What must be the same after each mistake.
 async fn shape(bed: &mut Bed) -> Result<String> {
-    let problems = Vec::from_iter(findings(bed).await?.into_iter().filter(|it| it.severity > 1));
+    let problems = problems(bed).await?;
     ensure!(problems.is_empty(), "{problems:?}");
     let groups = bed.cluster.status().await?.groups.into_iter().map(|group| {
         let replicas = group.replicas.iter().map(|it| (it.node, it.is_voter, it.reachable));
@@ -123,7 +125,19 @@ impl Sweep {
             return Ok(std::fs::read_to_string(self.bed.cluster.log_path(VICTIM))?.split_off(log_start));
         }
         let readiness = http_get(&self.bed.cluster.http_address(VICTIM)?, "/readyz").await?.body;
-        Ok(format!("{readiness} {:?}", findings(&self.bed).await?))
+        let problems = problems(&self.bed).await?.into_iter().map(|it| format!("{} {}", it.message, it.remedy));
+        Ok(format!("{readiness} {:?}", Vec::from_iter(problems)))
+    }
+
+    async fn lead(&self) -> Result<()> {
+        for group in ["group-1", "group-2"] {
+            // A node that is not ready may refuse.
+            drop(self.bed.cluster.transfer_through(Broker(1), group, VICTIM).await);
+        }
+        let count = || self.acknowledged.lock().len();
+        let goal = count() + SENDS_PER_ROW;
+        eventually(async || (count() >= goal).then_some(()).context("sends have stopped")).await?;
+        self.nothing_is_lost().await
     }
 
     async fn make(&mut self, path: &str, mistake: Mistake, words: &str) -> Result<()> {
@@ -142,24 +156,19 @@ impl Sweep {
         let named = eventually(async || {
             let complaints = self.complaints(log_start).await?;
             ensure!(complaints.contains(words), "nothing says {words:?}: {complaints}");
+            println!("{path} {mistake:?}: {}", complaints.trim());
             Ok(())
         })
         .await;
+        let mut served = Ok(());
         if !self.bed.cluster.has_ended(VICTIM)? {
-            for group in ["group-1", "group-2"] {
-                // A node that is not ready may refuse.
-                drop(self.bed.cluster.transfer_through(Broker(1), group, VICTIM).await);
-            }
-            let count = || self.acknowledged.lock().len();
-            let goal = count() + SENDS_PER_ROW;
-            eventually(async || (count() >= goal).then_some(()).context("sends have stopped")).await?;
-            self.nothing_is_lost().await?;
+            served = self.lead().await;
             self.bed.cluster.terminate(VICTIM, WITHIN).await?;
         }
         write_config(&self.bed, VICTIM, &right)?;
         self.bed.cluster.restart(VICTIM)?;
         self.bed.cluster.wait_member_ready(VICTIM, WITHIN).await?;
-        self.nothing_is_lost().await.and(named)
+        self.nothing_is_lost().await.and(served).and(named)
     }
 }
 

@@ -287,6 +287,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
                  {group} --dead`."
             ),
         ),
+        Problem::PeerAddressShared => (
+            format!("Node {node} has the peer address {detail} in its configuration, which is that of node {count}."),
+            "Correct advertise.peer or its entry in [[nodes]], and restart it.".to_owned(),
+        ),
         Problem::GroupUnlisted => (
             format!("Node {node} has broker group {group} in its configuration, but the cluster does not, so it stands by."),
             format!("Run `ledgermq admin cluster add-group {group}`, or delete it from that configuration."),

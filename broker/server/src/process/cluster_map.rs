@@ -252,6 +252,18 @@ impl MapKeeper {
         Ok(keeper)
     }
 
+    /// Under another name, a group's queues would be hidden from the clients of this node.
+    pub fn check_names(&self) -> Result<(), StartError> {
+        let map = self.map();
+        for listed in map.known.listed() {
+            if let Some(entry) = self.config.groups.iter().find(|it| it.id == listed.id && it.name != listed.name) {
+                let (configured, listed) = (entry.name.clone(), listed.name.clone());
+                return Err(StartError::GroupRenamed { id: entry.id, configured, listed });
+            }
+        }
+        Ok(())
+    }
+
     /// The rosters of the copy that are newer than the known ones, unless their group has been replaced.
     fn only_in_copy<'a>(&'a self, known: &'a Knowledge) -> impl Iterator<Item = &'a Roster> {
         self.copy.iter().flat_map(move |(_, copied)| {
@@ -354,7 +366,8 @@ impl MapKeeper {
         let map = self.map();
         // All listed groups have responded to an import.
         let is_imported = map.known.directory.as_ref().is_some_and(|list| list.imported != 0);
-        if is_imported && map.known.listed().any(|listed| listed.id == group.get()) {
+        let has_identity = map.known.identities.get(&group.get()).is_some_and(|(known, _)| known.id != 0);
+        if (is_imported || has_identity) && map.known.listed().any(|listed| listed.id == group.get()) {
             return Some("the directory of the cluster lists the group".to_owned());
         }
         let home = home_of(&map.view).filter(|home| home.id != group && !has_heard_home)?;

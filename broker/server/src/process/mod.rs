@@ -118,6 +118,8 @@ pub struct BrokerAddrs {
 /// Why a broker did not start. One line each, naming what to change.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    #[error("groups.name = {configured:?}, but the cluster knows broker group {id} as {listed:?}; a group cannot be renamed")]
+    GroupRenamed { id: u32, configured: String, listed: String },
     #[error("configuration: {0}")]
     Config(#[from] InvalidValue),
     #[error("data directory {}: {reason}", path.display())]
@@ -232,6 +234,7 @@ impl Broker {
         restore::refuse_unfinished(&data_dir)?;
         groups::refuse_newer(&config, &data_dir)?;
         let maps = Arc::new(MapKeeper::load(&config).with_copy_beside(config_file)?);
+        maps.check_names()?;
         let spare_room = SpareRoom::in_directory(&config.storage.data_dir);
         if let Err(error) = spare_room.give() {
             tracing::warn!(%error, "failed to create the reserve file for a full disk");

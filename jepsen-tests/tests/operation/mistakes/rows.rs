@@ -24,6 +24,9 @@ pub const SETTINGS: &[(&str, &str)] = &[
     ("archive.interval_ms", "500"),
 ];
 
+/// Nodes behind a load balancer share a client address, and any node takes any request.
+const HARMLESS: &str = "";
+
 /// The path of the key, the mistake, and words that name it.
 pub const ROWS: &[(&str, Mistake, &str)] = &[
     ("node.id", Omitted, "node 3"),
@@ -33,7 +36,7 @@ pub const ROWS: &[(&str, Mistake, &str)] = &[
     ("listen.client", OfNode2("listen.client"), "listen.client"),
     ("listen.peer", OfNode2("listen.peer"), "listen.peer"),
     ("listen.http", OfNode2("listen.http"), "listen.http"),
-    ("advertise.client", OfNode2("listen.client"), "advertise.client"),
+    ("advertise.client", OfNode2("listen.client"), HARMLESS),
     ("advertise.peer", OfNode2("listen.peer"), "advertise.peer"),
     ("storage.segment_size_bytes", Omitted, "segment_size_bytes"),
     ("storage.data_dir", OfNode2("storage.data_dir"), "broker-2"),
@@ -44,12 +47,12 @@ pub const ROWS: &[(&str, Mistake, &str)] = &[
     ("nodes.0.id", Is("7"), "nodes"),
     ("nodes.0.peer", OfNode2("listen.peer"), "peer"),
     ("nodes.2.peer", OfNode2("listen.peer"), "peer"),
-    ("nodes.2.client", OfNode2("listen.client"), "client"),
+    ("nodes.2.client", OfNode2("listen.client"), HARMLESS),
     ("groups", Omitted, "group"),
     ("groups.1", Omitted, "group-2"),
     ("groups.2", Is("{ id = 3, name = 'group-3', members = [3] }"), "group-3"),
     ("groups.1.id", Is("7"), "group-2"),
-    ("groups.1.name", Is("'other'"), "other"),
+    ("groups.1.name", Is("'other'"), "cannot be renamed"),
     ("groups.1.members", Is("[3]"), "members"),
     ("groups.1.members", Is("[1, 2]"), "group-2"),
     ("topics.retention_s", Omitted, "topics.retention_s"),

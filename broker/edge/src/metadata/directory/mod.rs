@@ -42,6 +42,9 @@ use crate::request::{
 /// Between two reads while another node is about to change something.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
+/// Longer than a new broker group takes to begin.
+const NEW_GROUP_PATIENCE: Duration = Duration::from_secs(3);
+
 /// A topic in each broker group that has it.
 pub type Described = BTreeMap<GroupName, TopicDescription>;
 
@@ -239,6 +242,12 @@ impl Metadata {
         }
         let home = self.router.home_group(context).await?;
         for group in listing.cluster.groups.keys().filter(|group| **group != home) {
+            if !self.router.all_know(context, group, features::ROSTERS).await? {
+                // It may be new, and then holds this request until it has its feature level. An unrecorded change
+                // would race with the first import.
+                let asked = self.page_of(context, group, Kind::Read(Read::default()));
+                drop(tokio::time::timeout(NEW_GROUP_PATIENCE, Box::pin(asked)).await);
+            }
             if !self.router.all_know(context, group, features::DIRECTORY).await? {
                 return Ok(false);
             }
