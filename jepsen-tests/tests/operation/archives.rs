@@ -82,6 +82,9 @@ async fn a_lost_cluster_is_restored_from_its_archive_and_never_writes_there() ->
     let same = format!("archive.url={}/", archive.display());
     refused(restore(&bed, archive, &["--set", &same]), "is the source of this restore")?;
 
+    let beyond = (SystemClock.now().get() + 3_600_000).to_string();
+    refused(restore(&bed, archive, &["--until", &beyond]), "is beyond this copy of the log")?;
+
     // The brokers still have the source as their archive, as a careless trial would.
     restore(&bed, archive, &["--until", &until])?;
     start(&mut bed, &[1, 2, 3]).await?;
@@ -186,7 +189,8 @@ async fn restore_points_expire_by_their_age_and_never_by_wrong_clocks() -> Resul
     for node in (1..=3).map(Broker) {
         bed.restart(node).await?;
     }
-    eventually(async || (ended_series(&bed, later_ms)? == 0).then_some(()).context("the series is kept")).await?;
+    eventually(async || (ended_series(&bed, later_ms)? == 0).then_some(()).context("the series is kept"))
+        .await?;
     bed.passed().await
 }
 

@@ -89,7 +89,7 @@ fn literal(bed: &Bed, text: &str) -> Result<Value> {
 async fn problems(bed: &Bed) -> Result<Vec<Finding>> {
     let admin = connect(&bed.cluster.access_point(Broker(1))?).await?.admin();
     let findings = admin.check_health(CheckHealthRequest::default()).await?.findings;
- Ok(findings.into_iter().filter(|it| it.severity() > Severity::Notice).collect())
+    Ok(findings.into_iter().filter(|it| it.severity() > Severity::Notice).collect())
 }
 
 /// What must be the same after each mistake.
@@ -125,7 +125,8 @@ impl Sweep {
             return Ok(std::fs::read_to_string(self.bed.cluster.log_path(VICTIM))?.split_off(log_start));
         }
         let readiness = http_get(&self.bed.cluster.http_address(VICTIM)?, "/readyz").await?.body;
-        let problems = problems(&self.bed).await?.into_iter().map(|it| format!("{} {}", it.message, it.remedy));
+        let problems =
+            problems(&self.bed).await?.into_iter().map(|it| format!("{} {}", it.message, it.remedy));
         Ok(format!("{readiness} {:?}", Vec::from_iter(problems)))
     }
 

@@ -248,9 +248,11 @@ async fn an_unchanged_part_is_uploaded_once_and_stays_while_a_snapshot_has_it() 
     let is_part = |path: &PathBuf| path.extension().is_some_and(|of| of == "snapshot");
     let parts = || Vec::from_iter(files(&series, "base").into_iter().filter(is_part));
     for purged in [15, 25] {
-        let mut pieces: Vec<_> = Leader { purged: Some(purged), ..Leader::default() }.pieces(None, purged + 5).collect().await;
+        let mut pieces: Vec<_> =
+            Leader { purged: Some(purged), ..Leader::default() }.pieces(None, purged + 5).collect().await;
         let (content, last) = (b"a kept file".to_vec(), Some(LogMark { index: purged, chain: purged }));
-        let kept = BackupChunk { crc32c: crc32c::crc32c(&content), content: content.into(), last, segment: None };
+        let kept =
+            BackupChunk { crc32c: crc32c::crc32c(&content), content: content.into(), last, segment: None };
         pieces.insert(1, Ok(BackupPiece { piece: Some(Piece::Chunk(kept)) }));
         series.add_base(stream::iter(pieces).boxed()).await.unwrap();
     }

@@ -51,7 +51,11 @@ pub fn findings(node: &Node) -> Vec<Finding> {
     findings.extend(differing.map(|detail| Finding { detail, ..of_node(Problem::SettingDiffers) }));
     let own = node.config().advertised_peer();
     let sharing = node.config().nodes.iter().find(|other| other.id != node.id().get() && other.peer == own);
-    findings.extend(sharing.map(|other| Finding { count: other.id, detail: own, ..of_node(Problem::PeerAddressShared) }));
+    findings.extend(sharing.map(|other| Finding {
+        count: other.id,
+        detail: own,
+        ..of_node(Problem::PeerAddressShared)
+    }));
     let map = node.map();
     findings.extend(
         map.missing_groups().map(|of| Finding { group: of.name.clone(), ..of_node(Problem::GroupMissing) }),

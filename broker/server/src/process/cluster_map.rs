@@ -256,7 +256,9 @@ impl MapKeeper {
     pub fn check_names(&self) -> Result<(), StartError> {
         let map = self.map();
         for listed in map.known.listed() {
-            if let Some(entry) = self.config.groups.iter().find(|it| it.id == listed.id && it.name != listed.name) {
+            if let Some(entry) =
+                self.config.groups.iter().find(|it| it.id == listed.id && it.name != listed.name)
+            {
                 let (configured, listed) = (entry.name.clone(), listed.name.clone());
                 return Err(StartError::GroupRenamed { id: entry.id, configured, listed });
             }

@@ -118,7 +118,9 @@ pub struct BrokerAddrs {
 /// Why a broker did not start. One line each, naming what to change.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("groups.name = {configured:?}, but the cluster knows broker group {id} as {listed:?}; a group cannot be renamed")]
+    #[error(
+        "groups.name = {configured:?}, but the cluster knows broker group {id} as {listed:?}; a group cannot be renamed"
+    )]
     GroupRenamed { id: u32, configured: String, listed: String },
     #[error("configuration: {0}")]
     Config(#[from] InvalidValue),

@@ -38,7 +38,6 @@ fn timers_wait_again_and_none_fires_twice() {
     delays.replica.pass_ms(AHEAD_MS);
     assert_eq!(delays.fire(10), (1, false));
     rewind(&mut delays.replica, AHEAD_MS);
-    println!("{}", stored::records(&delays.replica.state.applied_state()));
     delays.send("new", 30_000);
     delays.replica.state.checkpoint().expect("written");
     let (log, digest) = (delays.replica.log.clone(), delays.replica.state.state_digest());

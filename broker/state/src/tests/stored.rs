@@ -14,7 +14,8 @@ const RECORDS: &str = include_str!("stored/records.txt");
 const LATER_RECORDS: &str = concat!(
     include_str!("stored/records-levels-2-3.txt"),
     include_str!("stored/records-level-4.txt"),
-    include_str!("stored/records-message-ends.txt")
+    include_str!("stored/records-message-ends.txt"),
+    include_str!("stored/records-rewinds.txt")
 );
 
 /// Commands of every kind, one a line: the bytes, and the decoded command. The bytes of a released line never change.
