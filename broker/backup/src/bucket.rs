@@ -136,7 +136,7 @@ fn with_credentials(setting: &str, environment: Environment<'_>) -> Result<Amazo
                 .with_config(AmazonS3ConfigKey::ContainerAuthorizationTokenFile, token));
         }
         // The value is not shown: it may be a key.
-        _ => return Err("must be `env`, `file:PATH`, `web-identity` or `pod-identity`".to_owned()),
+        _ => return Err("must be `env` or `file:PATH`, or else `web-identity` or `pod-identity`".to_owned()),
     };
     source.read()?;
     Ok(builder.with_credentials(Arc::new(source)))

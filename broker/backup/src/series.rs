@@ -204,10 +204,11 @@ impl Series {
         self.owner
     }
 
-    /// Whether another history wrote `other` while this one was being written.
+    /// Whether the two belong to different histories, and the replaced one was written after the other had begun.
     pub fn overlaps(&self, other: &Self) -> bool {
-        let until_ms = self.latest_ms().min(other.latest_ms());
-        self.owner != other.owner && until_ms > self.started_ms.max(other.started_ms) + CLOCK_TOLERANCE_MS
+        let order = |series: &Self| (series.owner.recoveries, series.started_ms);
+        let (replaced, newer) = if order(self) <= order(other) { (self, other) } else { (other, self) };
+        self.owner != other.owner && replaced.latest_ms() > newer.started_ms + CLOCK_TOLERANCE_MS
     }
 
     /// The next upload continues after this entry.

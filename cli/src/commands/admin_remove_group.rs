@@ -106,7 +106,9 @@ async fn drop_dead(admin: &Admin, request: DropGroupRequest, yes: bool) -> anyho
         outcome = admin.drop_group(request).await?;
     }
     let text = match outcome.is_dropped {
-        true => format!("{group} is removed; delete it from the configurations that have it"),
+        true => format!(
+            "{group} is removed; delete it from the configurations that have it before its nodes start again"
+        ),
         false => loss_as_text(&group, &outcome),
     };
     let DroppedGroup { is_dropped, topics, topic_count } = outcome;

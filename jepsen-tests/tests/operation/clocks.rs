@@ -32,11 +32,15 @@ async fn bed_of_fifth_release() -> Result<Bed> {
     .await
 }
 
-async fn log_time_is_right(bed: &Bed, node: Member) -> Result<()> {
+async fn log_time_ahead_s(bed: &Bed, node: Member) -> Result<f64> {
     let metrics = http_get(&bed.cluster.http_address(node)?, "/metrics").await?.body;
     let sample = metrics.lines().find(|line| line.starts_with("ledgermq_log_time_seconds"));
     let seconds: f64 = sample.and_then(|line| line.rsplit(' ').next()).context("no log time")?.parse()?;
-    let ahead_s = seconds - SystemClock.now().get() as f64 / 1e3;
+    Ok(seconds - SystemClock.now().get() as f64 / 1e3)
+}
+
+async fn log_time_is_right(bed: &Bed, node: Member) -> Result<()> {
+    let ahead_s = log_time_ahead_s(bed, node).await?;
     ensure!(ahead_s.abs() < WITHIN.as_secs_f64(), "the log time is {ahead_s} s ahead");
     Ok(())
 }
@@ -59,6 +63,32 @@ async fn a_node_with_a_wrong_clock_does_not_lead_and_sends_go_on_when_another_is
     bed.cluster.clock(Broker(1))?.step_to(0)?;
     eventually(async || bed.cluster.transfer("group-1", Broker(1)).await).await?;
     assert_eq!(stored(&bed).await?, &before | &during);
+    bed.passed().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_loses_nothing_by_starts_days_ahead_and_behind() -> Result<()> {
+    let mut bed = Bed::stable(|plan| {
+        (plan.brokers, plan.nameservers, plan.skewed_clocks) = (1, 0, true);
+        plan.broker_settings.push("topics.retention_check_ms=100".to_owned());
+    })
+    .await?;
+    let mut sent = send(&mut bed, "first").await?;
+    for (round, days) in [5, 1, 5].into_iter().enumerate() {
+        restart_ahead(&mut bed, Broker(1), days * 24 * HOUR_MS)?;
+        bed.cluster.wait_member_ready(Broker(1), WITHIN).await?;
+        eventually(async || {
+            let ahead_s = log_time_ahead_s(&bed, Broker(1)).await?;
+            ensure!(ahead_s < (days * 86_400 + 60) as f64, "the log time is not set back");
+            Ok(())
+        })
+        .await?;
+        sent.append(&mut send(&mut bed, &round.to_string()).await?);
+        if days == 5 {
+            finds(&bed, "time_jumped", "has jumped").await?;
+        }
+        assert_eq!(stored(&bed).await?, sent);
+    }
     bed.passed().await
 }
 

@@ -10,6 +10,7 @@ use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::removal_step::Kind;
+use tokio::time::{Instant, timeout_at};
 
 use crate::{Cluster, Error, Result};
 
@@ -87,6 +88,11 @@ pub(crate) async fn drop_dead(
             )));
         }
         metadata.drop_group(context, record.id).await?;
+        // Otherwise the next route from this node could still have the group.
+        let (mut changes, deadline) = (cluster.edge().topology().changes(), Instant::now() + PROBE_TIME);
+        while cluster.edge().topology().cluster().is_some_and(|view| view.groups.contains_key(name.as_str()))
+            && matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(())))
+        {}
     }
     Ok(wire::DroppedGroup { is_dropped: !request.dry_run, topics, topic_count })
 }

@@ -232,10 +232,10 @@ async fn a_first_upload_that_starts_again_with_a_later_snapshot_leaves_no_gap() 
 async fn a_restore_asks_which_of_two_concurrent_histories_is_meant() {
     let (_directory, store, mut production) = archive(&[10]).await;
     let mut drill = production.successor(11, Owner { id: 1, recoveries: 1, ..Owner::default() });
-    Leader { salt: 100, ..Leader::default() }.upload(&mut drill, &[6_000]).await;
+    Leader { salt: 100, ..Leader::default() }.upload(&mut drill, &[12]).await;
     Leader::default().upload(&mut production, &[7_000]).await;
     let error = Backup::open(&store).unwrap_err().to_string();
-    for (series, last) in [(production, 7_000), (drill, 6_000)] {
+    for (series, last) in [(production, 7_000), (drill, 12)] {
         assert!(error.contains(&format!("--series {}", series.folder())), "{error}");
         assert_eq!(indexes(&store.clone().for_restore(&[series.folder()])).unwrap().last(), Some(&last));
     }

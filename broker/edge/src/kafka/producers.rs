@@ -215,6 +215,10 @@ impl Kafka {
         let mut steps = Vec::new();
         for participant in participants {
             let group = broker_group(participant)?;
+            // Its records are gone, and the transaction must still end.
+            if matches!(step, ProducerRequest::WriteMarkers(_)) && self.router.topology().is_removed(&group) {
+                continue;
+            }
             steps.push(async move {
                 self.call_producers(context, &group, step.clone())
                     .await?

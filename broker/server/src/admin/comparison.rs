@@ -3,14 +3,12 @@
 //! The file `clock` in the data directory has the time at which the node last ran, and its pauses. It only postpones
 //! deletions; without it, the log time stands in.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_common::{GroupId, NodeId};
@@ -21,7 +19,8 @@ use ledgermq_proto::forward::agreement_server::{self, AgreementServer};
 use ledgermq_proto::forward::{CompareRequest, NodeProfile};
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -36,7 +35,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const SHORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Between two rounds that peers ask for.
 const PAUSE: Duration = Duration::from_millis(20);
-const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A slower call continues during the next rounds.
+const ROUND_TIME: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Blocks.
@@ -77,7 +78,7 @@ impl agreement_server::Agreement for Comparison {
         if request.get_ref().is_new {
             self.wanted.notify_one();
         }
-        let Profile { system, confirmed, is_outvoted, is_continuous, settings } =
+        let Profile { system, confirmed, is_outvoted, is_continuous, running, pauses_ms, settings } =
             self.node.agreement().profile();
         Ok(Response::new(NodeProfile {
             cluster: self.node.cluster().to_owned(),
@@ -86,6 +87,8 @@ impl agreement_server::Agreement for Comparison {
             confirmed_ms: confirmed.map(UnixMillis::get),
             is_outvoted,
             is_continuous,
+            running_ms: running.as_millis().try_into().unwrap_or(u64::MAX),
+            pauses_ms,
             settings: settings.unwrap_or_default(),
         }))
     }
@@ -108,16 +111,22 @@ impl Comparison {
     pub async fn run(self, starting: oneshot::Sender<()>) {
         let (agreement, mut starting) = (self.node.agreement(), Some(starting));
         let (mut channels, mut reported) = (BTreeMap::new(), Reported::default());
+        let (mut calls, mut asked) = (JoinSet::new(), BTreeSet::new());
         for round in 0u64.. {
             let (map, before) = (self.node.map(), agreement.standing().verdict);
             // Peers must learn at once that this node is no candidate for leadership, or is one again.
             let is_new = round == 0 || !agreement.knows_time() || reported.is_changed;
             let mut known: BTreeMap<String, Channel> = std::mem::take(&mut channels);
             let others = map.nodes.iter().filter(|entry| entry.id != self.node.id().get());
-            let mut calls = FuturesUnordered::from_iter(
-                others.map(|entry| timeout(CALL_TIMEOUT, self.ask(entry, known.remove(&entry.peer), is_new))),
-            );
-            while let Some(response) = calls.next().await {
+            for peer in others.filter(|entry| asked.insert(entry.id)) {
+                let (this, channel, peer) = (self.clone(), known.remove(&peer.peer), peer.clone());
+                calls.spawn(async move {
+                    (peer.id, timeout(CALL_TIMEOUT, this.ask(&peer, channel, is_new)).await)
+                });
+            }
+            let round_end = Instant::now() + ROUND_TIME;
+            while let Ok(Some(Ok((peer, response)))) = timeout_at(round_end, calls.join_next()).await {
+                asked.remove(&peer);
                 channels.extend(response.ok().flatten());
                 if before == Verdict::Unheard {
                     self.decide();
@@ -195,6 +204,8 @@ fn profile_of(told: NodeProfile) -> Profile {
         confirmed: told.confirmed_ms.map(UnixMillis),
         is_outvoted: told.is_outvoted,
         is_continuous: told.is_continuous,
+        running: Duration::from_millis(told.running_ms),
+        pauses_ms: told.pauses_ms,
         settings: Some(told.settings),
     }
 }
@@ -227,7 +238,7 @@ impl Reported {
         let Some(record) = node.agreement().record() else { return };
         let (saved, saved_at) = self.saved.get_or_insert_with(|| (record.without_pauses(), Instant::now()));
         let has_new_pauses = !saved.has_same_pauses(&record);
-        if !has_new_pauses && saved_at.elapsed() < SAVE_INTERVAL {
+        if !has_new_pauses && saved_at.elapsed() < SAVE_INTERVAL && !node.agreement().is_record_ahead() {
             return;
         }
         if let Some(notice) = pause_notice(node).filter(|_| has_new_pauses) {
@@ -235,8 +246,10 @@ impl Reported {
         }
         (*saved, *saved_at) = (record.clone(), Instant::now());
         let directory = node.config().storage.data_dir.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || save(&directory, &record)).await {
-            tracing::warn!(%error, "failed to record the time of this run");
+        match tokio::task::spawn_blocking(move || save(&directory, &record)).await {
+            Ok(Ok(())) => node.agreement().note_saved(saved),
+            Ok(Err(error)) => tracing::warn!(%error, "failed to record the time of this run"),
+            Err(_) => {}
         }
     }
 }

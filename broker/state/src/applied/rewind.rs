@@ -98,10 +98,9 @@ impl Applied {
         self.scalars.now = rewind.to;
         self.rewinds.total_ms = self.rewinds.total_ms.saturating_add(rewind.by_ms());
         self.dirty.insert(RecordKey::Rewound(Alone));
-        if self.window.rewind(rewind) {
-            // The next checkpoint replaces the files of the window.
-            self.first_new_id = 0;
-        }
+        self.window.rewind(rewind);
+        // The next checkpoint replaces the files of the window, in which expired ids would be young again.
+        self.first_new_id = 0;
         self.cap_store_times(rewind);
         self.rewind_leases(rewind, effects);
         self.rewind_timers(rewind);

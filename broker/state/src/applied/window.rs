@@ -268,17 +268,13 @@ impl MessageIdWindow {
         }
     }
 
-    /// Returns whether an entry changed.
-    pub(crate) fn rewind(&mut self, rewind: Rewind) -> bool {
+    pub(crate) fn rewind(&mut self, rewind: Rewind) {
         let is_ahead = |entry: &WindowEntry| { entry.stored_at } > rewind.to;
-        let mut has_changed = false;
         for chunk in self.chunks.iter_mut().filter(|chunk| chunk.last().is_some_and(is_ahead)) {
             Arc::make_mut(chunk)
                 .iter_mut()
                 .for_each(|entry| entry.stored_at = rewind.to.min(entry.stored_at));
-            has_changed = true;
         }
-        has_changed
     }
 
     /// The sequence number the next id gets; ids keep theirs as long as the process lives.

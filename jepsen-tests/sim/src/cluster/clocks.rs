@@ -59,6 +59,7 @@ async fn compare(cluster: Arc<Cluster>, index: usize, agreement: Arc<Agreement>)
         }
         agreement.decide(voters.clone(), &Vec::from_iter((0..NODES).map(id)));
         if let Some(record) = agreement.record() {
+            agreement.note_saved(&record);
             *cluster.nodes[index].clock.record.lock() = Some(record);
         }
     }

@@ -54,6 +54,10 @@ pub struct Profile {
     pub is_outvoted: bool,
     /// It has had no recent pause.
     pub is_continuous: bool,
+    /// Since the process started.
+    pub running: Duration,
+    /// The length of each pause, by its end.
+    pub pauses_ms: BTreeMap<u64, u64>,
     /// `None` for a release that does not tell them.
     pub settings: Option<SharedSettings>,
 }
@@ -85,6 +89,8 @@ pub struct Agreement {
     settings: SharedSettings,
     /// Read for every command.
     knows_time: AtomicBool,
+    /// By elapsed time.
+    started: Duration,
     standing: watch::Sender<Standing>,
     inner: Mutex<Inner>,
 }
@@ -97,6 +103,8 @@ struct Inner {
     timeline: pauses::Timeline,
     /// Since when, by elapsed time, a majority has had another time than this node.
     differs_since: Option<Duration>,
+    /// The time of the record that the next run would get.
+    saved_at: Option<UnixMillis>,
 }
 
 #[derive(Debug)]
@@ -134,11 +142,13 @@ impl Agreement {
             voters: BTreeMap::new(),
             peers: BTreeMap::new(),
             allowed: BTreeMap::new(),
+            saved_at: record.as_ref().map(ClockRecord::last_seen),
             timeline: pauses::Timeline::new(clock.now(), record),
             differs_since: None,
         };
         let (knows_time, standing) = (AtomicBool::new(false), watch::Sender::default());
-        Self { node, clock, settings, knows_time, standing, inner: Mutex::new(inner) }
+        let started = clock.source().elapsed();
+        Self { node, clock, settings, knows_time, started, standing, inner: Mutex::new(inner) }
     }
 
     pub fn clock(&self) -> &SteadyClock {
@@ -164,6 +174,8 @@ impl Agreement {
             confirmed: (standing.confidence == Confidence::Confirmed).then_some(now),
             is_outvoted: standing.verdict == Verdict::Outvoted,
             is_continuous: inner.timeline.is_continuous(now),
+            running: self.clock.source().elapsed().saturating_sub(self.started),
+            pauses_ms: inner.timeline.pauses(now).lengths_ms(),
             settings: Some(self.settings.clone()),
         }
     }
@@ -260,11 +272,22 @@ impl Agreement {
         // An older release tells only the time that it uses.
         let has_witness = inner.voting_peers().any(|heard| {
             let Profile { system, confirmed, is_continuous, settings, .. } = &heard.profile;
-            let time = if settings.is_some() { confirmed.filter(|_| *is_continuous) } else { *system };
+            let was_running = heard.at.saturating_sub(heard.profile.running) < self.started;
+            let time = if settings.is_some() {
+                confirmed.filter(|_| *is_continuous && was_running)
+            } else {
+                *system
+            };
             heard.advanced(time, elapsed).is_some_and(|time| heard.is_near(time, now))
         });
-        if has_witness && standing.confidence == Confidence::Confirmed {
-            inner.timeline.witness_start();
+        if standing.confidence == Confidence::Confirmed {
+            if has_witness {
+                inner.timeline.witness_start();
+            }
+            let agreeing = inner.confirmed_times(elapsed).filter(|(heard, time)| heard.is_near(*time, now));
+            for pauses_ms in Vec::from_iter(agreeing.map(|(heard, _)| heard.profile.pauses_ms.clone())) {
+                inner.timeline.inherit(&pauses_ms);
+            }
         }
     }
 
@@ -332,6 +355,16 @@ impl Agreement {
     /// Gives the log time of a replica that has just opened, or that leads and has not stamped anything yet.
     pub fn note_log_time(&self, log_time: UnixMillis, is_opening: bool) {
         self.inner.lock().timeline.note_log_time(log_time, is_opening);
+    }
+
+    /// The record is durable.
+    pub fn note_saved(&self, record: &ClockRecord) {
+        self.inner.lock().saved_at = Some(record.last_seen());
+    }
+
+    /// Whether the time has gone back since the saved record. The next run would then miss a jump forward.
+    pub fn is_record_ahead(&self) -> bool {
+        self.inner.lock().saved_at > Some(self.clock.now().saturating_add_ms(OFFSET_MS_MAX))
     }
 
     /// What to keep for the next run. `None` while the time is unknown.

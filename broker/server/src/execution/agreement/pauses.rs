@@ -3,6 +3,8 @@
 //! A node cannot tell a long stop from clocks that are ahead. It takes the time as it is, but a pause does not count
 //! towards the age of data, so nothing expires because of it.
 
+use std::collections::BTreeMap;
+
 use ledgermq_common::clock::UnixMillis;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,10 @@ struct Pause {
     length_ms: u64,
 }
 
+fn total_ms(pauses: &[Pause]) -> u64 {
+    pauses.iter().fold(0, |sum, pause| sum.saturating_add(pause.length_ms))
+}
+
 /// What a node keeps from one run to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockRecord {
@@ -26,6 +32,10 @@ pub struct ClockRecord {
 }
 
 impl ClockRecord {
+    pub(super) fn last_seen(&self) -> UnixMillis {
+        self.last_seen_ms
+    }
+
     pub fn has_same_pauses(&self, other: &Self) -> bool {
         self.pauses == other.pauses
     }
@@ -64,6 +74,11 @@ impl Pauses {
         recent.fold(0, |sum, pause| sum.saturating_add(pause.length_ms))
     }
 
+    /// The length of each pause, by its end.
+    pub(super) fn lengths_ms(&self) -> BTreeMap<u64, u64> {
+        self.pauses.iter().map(|pause| (pause.end_ms.get(), pause.length_ms)).collect()
+    }
+
     pub(super) fn into_record(self) -> ClockRecord {
         ClockRecord { last_seen_ms: self.now, pauses: self.pauses }
     }
@@ -79,15 +94,24 @@ pub(super) struct Timeline {
     has_record: bool,
     /// A peer ran while this node was stopped.
     is_start_witnessed: bool,
-    /// All but the one before this run.
+    /// Those of earlier runs, and the steps of this one.
     pauses: Vec<Pause>,
+    /// Those that a peer had before this run, and that this node has missed. `None` after a step.
+    inherited: Option<Vec<Pause>>,
 }
 
 impl Timeline {
     pub(super) fn new(started: UnixMillis, record: Option<ClockRecord>) -> Self {
         let (has_record, last_seen) = (record.is_some(), record.as_ref().map(|record| record.last_seen_ms));
         let pauses = record.map(|record| record.pauses).unwrap_or_default();
-        Self { started, last_seen, has_record, is_start_witnessed: false, pauses }
+        Self {
+            started,
+            last_seen,
+            has_record,
+            is_start_witnessed: false,
+            pauses,
+            inherited: Some(Vec::new()),
+        }
     }
 
     pub(super) fn last_seen(&self) -> Option<UnixMillis> {
@@ -105,6 +129,23 @@ impl Timeline {
         self.is_start_witnessed = true;
     }
 
+    /// Otherwise a node that was stopped or has an empty disk would delete what the others keep.
+    pub(super) fn inherit(&mut self, lengths_ms: &BTreeMap<u64, u64>) {
+        let known_until = self.last_seen.filter(|_| self.has_record).unwrap_or_default();
+        // The nodes of a cluster do not start at the same moment.
+        let missed = known_until.saturating_add_ms(1)..self.started.saturating_add_ms(PAUSE_MS_MIN);
+        let all = lengths_ms
+            .iter()
+            .map(|(end_ms, length_ms)| Pause { end_ms: UnixMillis(*end_ms), length_ms: *length_ms });
+        let is_known = |pause: &Pause| {
+            self.pauses.iter().any(|own| own.end_ms.get().abs_diff(pause.end_ms.get()) < PAUSE_MS_MIN)
+        };
+        let told = Vec::from_iter(all.filter(|pause| missed.contains(&pause.end_ms) && !is_known(pause)));
+        if let Some(inherited) = self.inherited.as_mut().filter(|it| total_ms(it) < total_ms(&told)) {
+            *inherited = told;
+        }
+    }
+
     pub(super) fn is_continuous(&self, now: UnixMillis) -> bool {
         (self.last_seen.is_some() || self.is_start_witnessed) && self.pauses(now).recent_ms() == 0
     }
@@ -116,7 +157,7 @@ impl Timeline {
             return;
         }
         self.pauses = self.pauses(from.min(to)).pauses;
-        self.is_start_witnessed = true;
+        (self.is_start_witnessed, self.inherited) = (true, None);
         let length_ms = to.saturating_ms_since(from);
         self.pauses.extend((length_ms >= PAUSE_MS_MIN).then_some(Pause { end_ms: to, length_ms }));
     }
@@ -125,12 +166,15 @@ impl Timeline {
         let last_seen = self.last_seen.filter(|_| !self.is_start_witnessed);
         let before_start = last_seen
             .map(|seen| Pause { end_ms: self.started, length_ms: self.started.saturating_ms_since(seen) });
+        // Both describe the time since the last run.
+        let (own, inherited) = (before_start.as_slice(), self.inherited.as_deref().unwrap_or_default());
+        let before_start = if total_ms(inherited) > total_ms(own) { inherited } else { own };
         // A clock that has been set back undoes the part of a pause that is now in the future.
         let until_now = |pause: Pause| Pause {
             end_ms: pause.end_ms.min(now),
             length_ms: pause.length_ms.saturating_sub(pause.end_ms.saturating_ms_since(now)),
         };
-        let all = self.pauses.iter().copied().chain(before_start).map(until_now);
+        let all = self.pauses.iter().chain(before_start).copied().map(until_now);
         let mut pauses = Vec::from_iter(all.filter(|pause| pause.length_ms >= PAUSE_MS_MIN));
         while pauses.len() > PAUSES_MAX {
             let oldest = pauses.remove(0);

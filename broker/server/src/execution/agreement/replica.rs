@@ -116,7 +116,10 @@ impl HostedGroup {
 
     /// Sets the log time back to the time of the majority. `is_overdue` overcomes the doubt about a very early one.
     pub(in crate::execution) async fn rewind_time(&self, is_overdue: bool) -> Result<(), Ended> {
-        let is_settled = self.agreement.as_ref().is_some_and(|agreement| agreement.standing().is_settled);
+        let is_settled = self
+            .agreement
+            .as_ref()
+            .is_some_and(|agreement| agreement.standing().is_settled && !agreement.is_record_ahead());
         let may_rewind = is_settled && self.state.feature_level() >= features::TIME_REWIND;
         let Some(lead_ms) = self.log_time_lead_ms().filter(|_| may_rewind) else { return Ok(()) };
         let to = self.now();

@@ -43,13 +43,17 @@ impl Cluster {
     }
 
     fn start(&mut self, node: usize, offset_ms: i64, retention_s: u64) {
+        self.start_with_log(node, offset_ms, retention_s, START_MS);
+    }
+
+    fn start_with_log(&mut self, node: usize, offset_ms: i64, retention_s: u64, log_time_ms: u64) {
         let record = self.nodes[node].take().and_then(|(_, before)| before.record());
         let machine =
             Arc::new(Machine { elapsed: Arc::clone(&self.elapsed), offset_ms: Mutex::new(offset_ms) });
         let settings = [("topics.retention_s".to_owned(), retention_s.to_string())].into();
         let agreement =
             Agreement::new(NodeId(node as u64), SteadyClock::over(machine.clone()), settings, record);
-        agreement.note_log_time(UnixMillis(START_MS), true);
+        agreement.note_log_time(UnixMillis(log_time_ms), true);
         self.nodes[node] = Some((machine, agreement));
     }
 
@@ -183,4 +187,36 @@ fn only_the_node_that_differs_from_most_reports_a_setting() {
     cluster.run(1);
     assert_eq!(cluster.at(0).differing_settings(), ["topics.retention_s = 7, but node 1 has 100"]);
     assert!(cluster.at(1).differing_settings().is_empty());
+}
+
+fn kept_ms(agreement: &Agreement) -> u64 {
+    agreement.clock().now().saturating_ms_since(agreement.pauses().cutoff(HOUR_MS as u64))
+}
+
+#[test]
+fn a_node_with_an_empty_disk_learns_of_a_jump_and_does_not_cancel_it() {
+    let mut cluster = Cluster::running(3);
+    (0..3).for_each(|node| cluster.start(node, 4 * DAY_MS, 100));
+    cluster.run(4);
+    cluster.nodes[2] = None;
+    for _ in 0..2 {
+        cluster.start_with_log(2, 4 * DAY_MS, 100, START_MS + 4 * DAY_MS as u64);
+        cluster.run(4);
+        for node in 0..3 {
+            assert_eq!(kept_ms(cluster.at(node)) / DAY_MS as u64, 4, "node {node}");
+        }
+    }
+}
+
+#[test]
+fn a_record_from_before_the_time_went_back_must_be_replaced() {
+    let mut cluster = Cluster::running(1);
+    cluster.start(0, -4 * DAY_MS, 100);
+    cluster.run(1);
+    assert!(cluster.at(0).is_record_ahead());
+    cluster.at(0).note_saved(&cluster.at(0).record().unwrap());
+    assert!(!cluster.at(0).is_record_ahead());
+    cluster.start(0, 0, 100);
+    cluster.run(1);
+    assert_eq!(kept_ms(cluster.at(0)) / DAY_MS as u64, 4);
 }
