@@ -158,8 +158,8 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "请逐个升级其余节点，然后执行 `ledgermq admin cluster upgrade`。"
         ),
         Problem::PeerAddressShared => texts!(
-            "节点 {node} 配置的节点间地址 {detail} 属于节点 {count}。",
-            "请更正 advertise.peer 或它在 [[nodes]] 中的条目，然后重启该节点。"
+            "节点 {node} 的配置把节点间地址 {detail} 给了两个节点。",
+            "请更正 advertise.peer 或 [[nodes]]，然后重启该节点。"
         ),
         Problem::GroupUnlisted => texts!(
             "节点 {node} 的配置中有 Broker 组 {group}，但集群中没有，因此它处于待命状态。",

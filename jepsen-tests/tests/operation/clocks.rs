@@ -112,6 +112,7 @@ async fn nodes_of_both_releases_outvote_a_wrong_clock() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_the_fifth_release_stamped_ahead_is_rolled_to_the_right_time() -> Result<()> {
     const DELAY: Duration = Duration::from_secs(3);
+    const LEASE: Duration = Duration::from_secs(10);
     let mut bed = bed_of_fifth_release().await?;
     bed.admin(&["topic", "create", "timers", "--type", "delay"])?;
     let mut sent = send(&mut bed, "before").await?;
@@ -133,7 +134,7 @@ async fn a_log_that_the_fifth_release_stamped_ahead_is_rolled_to_the_right_time(
     client.producer().send(Message::new("leases", "lease")).await?;
     let reader = |topic| {
         let options = ConsumerOptions {
-            invisible_duration: DELAY,
+            invisible_duration: LEASE,
             await_duration: Duration::from_secs(1),
             ..ConsumerOptions::new(topic)
         };

@@ -21,6 +21,7 @@ use crate::disasters::stored;
 use crate::{WITHIN, connect, eventually};
 
 const VICTIM: Member = Broker(3);
+const TRANSFER_TIME: Duration = Duration::from_secs(8);
 const SEND_EVERY: Duration = Duration::from_millis(100);
 /// So many sends outlast several checks of the retention.
 const SENDS_PER_ROW: usize = 15;
@@ -132,8 +133,10 @@ impl Sweep {
 
     async fn lead(&self) -> Result<()> {
         for group in ["group-1", "group-2"] {
-            // A node that is not ready may refuse.
-            drop(self.bed.cluster.transfer_through(Broker(1), group, VICTIM).await);
+            // Some mistakes keep it from leading.
+            let transfer =
+                eventually(async || self.bed.cluster.transfer_through(Broker(1), group, VICTIM).await);
+            drop(tokio::time::timeout(TRANSFER_TIME, transfer).await);
         }
         let count = || self.acknowledged.lock().len();
         let goal = count() + SENDS_PER_ROW;

@@ -288,8 +288,8 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             ),
         ),
         Problem::PeerAddressShared => (
-            format!("Node {node} has the peer address {detail} in its configuration, which is that of node {count}."),
-            "Correct advertise.peer or its entry in [[nodes]], and restart it.".to_owned(),
+            format!("The configuration of node {node} gives two nodes the peer address {detail}."),
+            "Correct advertise.peer or [[nodes]] there, and restart the node.".to_owned(),
         ),
         Problem::GroupUnlisted => (
             format!("Node {node} has broker group {group} in its configuration, but the cluster does not, so it stands by."),

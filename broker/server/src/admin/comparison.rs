@@ -149,8 +149,8 @@ impl Comparison {
     fn decide(&self) {
         let map = self.node.map();
         let hosted = self.node.config().hosted_groups().filter_map(|entry| map.group(GroupId(entry.id)));
-        let voters =
-            hosted.map(|group| (GroupId(group.id), group.members.iter().copied().map(NodeId).collect()));
+        let voters = hosted
+            .map(|group| (GroupId(group.id), self.node.members_of(group).into_iter().map(NodeId).collect()));
         let nodes = Vec::from_iter(map.nodes.iter().map(|entry| NodeId(entry.id)));
         self.node.agreement().decide(voters.collect(), &nodes);
     }

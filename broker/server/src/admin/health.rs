@@ -49,13 +49,10 @@ pub fn findings(node: &Node) -> Vec<Finding> {
     findings.extend(pause_ms.map(|count| Finding { count, ..of_node(Problem::TimeJumped) }));
     let differing = agreement.differing_settings().into_iter();
     findings.extend(differing.map(|detail| Finding { detail, ..of_node(Problem::SettingDiffers) }));
-    let own = node.config().advertised_peer();
-    let sharing = node.config().nodes.iter().find(|other| other.id != node.id().get() && other.peer == own);
-    findings.extend(sharing.map(|other| Finding {
-        count: other.id,
-        detail: own,
-        ..of_node(Problem::PeerAddressShared)
-    }));
+    let mut peers = std::collections::BTreeSet::from([node.config().advertised_peer()]);
+    let mut others = node.config().nodes.iter().filter(|other| other.id != node.id().get());
+    let shared = others.find(|other| !peers.insert(other.peer.clone())).map(|other| other.peer.clone());
+    findings.extend(shared.map(|detail| Finding { detail, ..of_node(Problem::PeerAddressShared) }));
     let map = node.map();
     findings.extend(
         map.missing_groups().map(|of| Finding { group: of.name.clone(), ..of_node(Problem::GroupMissing) }),
@@ -102,7 +99,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.push(Finding { node: stalled.get(), group: group.to_string(), ..problem.finding() });
     }
     for group in &node.map().groups {
-        if node.maps().could_bootstrap_again(GroupId(group.id), &group.members).is_some() {
+        if node.maps().could_bootstrap_again(GroupId(group.id), &node.members_of(group)).is_some() {
             findings.push(Finding { group: group.name.clone(), ..of_node(Problem::MembersOutdated) });
         }
     }

@@ -197,6 +197,14 @@ impl Node {
         &self.agreement
     }
 
+    /// The members of the group by the cluster map, and the voters that a wrong configuration has left out of it.
+    pub fn members_of(&self, group: &crate::config::GroupEntry) -> Vec<u64> {
+        let replica = self.hosted_groups().find(|hosted| hosted.id().get() == group.id);
+        let voters = replica.into_iter().flat_map(|hosted| hosted.group().status().voters).map(NodeId::get);
+        let others = voters.filter(|voter| !group.members.contains(voter));
+        group.members.iter().copied().chain(others).collect()
+    }
+
     pub fn has_wrong_clock(&self) -> bool {
         self.agreement.standing().verdict == crate::execution::agreement::Verdict::Outvoted
     }
