@@ -2,6 +2,7 @@
 //! keep messages for sessions, and removes a closed stream when nobody has it left to read.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use ledgermq_common::devices::ClosedStream;
@@ -10,8 +11,9 @@ use ledgermq_common::{GroupName, QueueId, TopicName};
 use ledgermq_edge::Edge;
 use ledgermq_edge::request::records::{Seek, SeekTarget};
 use ledgermq_edge::request::{CallContext, Code, Refused};
+use ledgermq_proto::admin::removal_step::Part;
 use ledgermq_proto::forward::device_request as request;
-use ledgermq_state::{Command, DeviceAnswer, KeepForSessions, SettleStreams, TopicId};
+use ledgermq_state::{Command, DeviceAnswer, DeviceSession, KeepForSessions, SettleStreams, TopicId};
 
 use super::upkeep::CALL_TIMEOUT;
 use super::{Ended, HostedGroup, Reply, Request, bad_request, barrier, bindings, keeps_backlogs, propose};
@@ -133,7 +135,9 @@ async fn settle(
         if let Reply::Page(page) = edge.mqtt().call_devices(&group, &context, Request::Read(read)).await? {
             command.ends.insert(stream.id, page.end);
         }
-    } else if let Some(consumer_groups) = remaining_shares(hosted, std::slice::from_ref(closed)).await {
+    } else if let Some(consumer_groups) =
+        remaining_shares(hosted, &[vec![closed.clone()]]).await.pop().flatten()
+    {
         let shares =
             Request::SharesFinished(request::SharesFinished { consumer_groups, topic_id, queue, end: *end });
         if edge.mqtt().call_devices(&group, &CallContext::internal(CALL_TIMEOUT), shares).await?
@@ -145,39 +149,57 @@ async fn settle(
     Ok(())
 }
 
-/// As [`remaining_shares`], for the queues of a topic in one broker group up to these ends.
-pub async fn readers_of(hosted: &HostedGroup, group: &str, topic: &str, ends: &[u64]) -> Option<Vec<String>> {
+/// As [`remaining_shares`], for the queues of each topic in one broker group up to their ends.
+pub async fn readers_of(hosted: &HostedGroup, group: &str, parts: &[Part]) -> Vec<Option<Vec<String>>> {
     let known = hosted.state.bindings();
-    let mut streams = Vec::from_iter(known.closed.iter().filter(|of| of.stream.topic == topic).cloned());
-    if let Some(binding) = known.topics.get(topic) {
-        let whole =
-            |stream| ClosedStream { stream, level: topic.to_owned(), end: u64::MAX, last_share: u64::MAX };
-        streams.extend(binding.streams.iter().cloned().map(whole));
-    }
-    for of in &mut streams {
-        of.end = of.end.min(ends.get(of.stream.queue as usize).copied().unwrap_or(0));
-    }
-    streams.retain(|of| of.stream.group == group && of.end > of.stream.first);
-    if streams.is_empty() { Some(Vec::new()) } else { remaining_shares(hosted, &streams).await }
+    let streams_of = |Part { topic, ends }: &Part| {
+        let mut streams = Vec::from_iter(known.closed.iter().filter(|of| of.stream.topic == *topic).cloned());
+        if let Some(binding) = known.topics.get(topic) {
+            let whole =
+                |stream| ClosedStream { stream, level: topic.clone(), end: u64::MAX, last_share: u64::MAX };
+            streams.extend(binding.streams.iter().cloned().map(whole));
+        }
+        for of in &mut streams {
+            of.end = of.end.min(ends.get(of.stream.queue as usize).copied().unwrap_or(0));
+        }
+        streams.retain(|of| of.stream.group == group && of.end > of.stream.first);
+        streams
+    };
+    let sets = Vec::from_iter(parts.iter().map(streams_of));
+    remaining_shares(hosted, &sets).await
 }
 
-/// The consumer groups of the shares that read the stream; `None` while a session is behind in it.
-async fn remaining_shares(hosted: &HostedGroup, streams: &[ClosedStream]) -> Option<Vec<String>> {
-    let (mut after, mut shares) = (String::new(), BTreeSet::new());
-    loop {
+/// For each set of streams, the consumer groups of the shares that read it; `None` while a session is behind in it.
+/// One pass over the sessions answers for all sets.
+async fn remaining_shares(hosted: &HostedGroup, sets: &[Vec<ClosedStream>]) -> Vec<Option<Vec<String>>> {
+    let mut found = vec![Some(BTreeSet::new()); sets.len()];
+    let mut open = Vec::from_iter(sets.iter().zip(&mut found).filter(|(streams, _)| !streams.is_empty()));
+    let mut after = String::new();
+    while !open.is_empty() {
         let sessions = hosted.state.device_sessions("", &after, SESSIONS_AT_ONCE);
-        let Some(last) = sessions.last() else { return Some(shares.into_iter().collect()) };
+        let Some(last) = sessions.last() else { break };
         after.clone_from(&last.client_id);
-        for (session, closed) in sessions.iter().flat_map(|of| streams.iter().map(move |closed| (of, closed)))
-        {
-            if closed.is_whole()
-                && session.state.oldest_needed(&closed.stream).is_some_and(|at| at < closed.end)
-            {
-                return None;
-            }
-            let shared = session.state.subscriptions.iter().filter(|of| closed.is_read_by_share(of));
-            shares.extend(shared.filter_map(|of| share_group(&of.filter)));
+        for (streams, shares) in &mut open {
+            **shares = shares.take().and_then(|known| with_shares_of(known, &sessions, streams));
+            tokio::task::yield_now().await;
         }
-        tokio::task::yield_now().await;
+        open.retain(|(_, shares)| shares.is_some());
     }
+    found.into_iter().map(|shares| shares.map(Vec::from_iter)).collect()
+}
+
+fn with_shares_of(
+    mut shares: BTreeSet<String>,
+    sessions: &[Arc<DeviceSession>],
+    streams: &[ClosedStream],
+) -> Option<BTreeSet<String>> {
+    for (session, closed) in sessions.iter().flat_map(|of| streams.iter().map(move |closed| (of, closed))) {
+        if closed.is_whole() && session.state.oldest_needed(&closed.stream).is_some_and(|at| at < closed.end)
+        {
+            return None;
+        }
+        let shared = session.state.subscriptions.iter().filter(|of| closed.is_read_by_share(of));
+        shares.extend(shared.filter_map(|of| share_group(&of.filter)));
+    }
+    Some(shares)
 }

@@ -85,8 +85,8 @@ pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
 /// On the leader of the home group.
 pub(super) async fn find_readers(hosted: &HostedGroup, request: &FindReaders) -> Vec<Readers> {
     let mut found = Vec::new();
-    for Part { topic, ends } in &request.parts {
-        let shares = readers_of(hosted, &request.group, topic, ends).await;
+    let readers = readers_of(hosted, &request.group, &request.parts).await;
+    for (Part { topic, .. }, shares) in request.parts.iter().zip(readers) {
         found.push(Readers {
             topic: topic.clone(),
             partition_group: hosted.state.partition_groups_of(topic).pop(),
