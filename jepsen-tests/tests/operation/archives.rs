@@ -105,6 +105,40 @@ async fn a_lost_cluster_is_restored_from_its_archive_and_never_writes_there() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_restore_continues_without_the_objects_that_it_has_read() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path();
+    let mut bed = Bed::make(|plan| archiving(plan, archive)).await?;
+    let mut sent = BTreeSet::new();
+    for round in 0..4 {
+        sent.extend(send(&mut bed, &round.to_string()).await?);
+        archived(&bed, archive).await?;
+    }
+    empty(&mut bed, &[1, 2, 3])?;
+    bed.cluster.override_setting("archive.url=".to_owned());
+
+    // Flips a bit before the rest of a body, in the object that has it. The second call undoes that.
+    let toggle = |rest: &str| {
+        for path in files(archive)?.into_keys().filter(|path| path.is_file()) {
+            let mut bytes = std::fs::read(&path)?;
+            if let Some(at) = bytes.windows(rest.len()).position(|bytes| bytes == rest.as_bytes()) {
+                bytes[at - 1] ^= 1;
+                return Ok(std::fs::write(path, bytes)?);
+            }
+        }
+        anyhow::bail!("no object has {rest}")
+    };
+    toggle("2 10>")?;
+    ensure!(restore(&bed, archive, &[]).is_err(), "a damaged object was restored");
+    toggle("2 10>")?;
+    toggle("0 10>")?;
+    restore(&bed, archive, &[])?;
+    start(&mut bed, &[1, 2, 3]).await?;
+    assert_eq!(stored(&bed).await?, sent);
+    bed.passed().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_begins_a_new_series_and_its_lost_tail_stays_restorable() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path();

@@ -6,9 +6,12 @@ use ledgermq_broker::config::GroupEntry;
 use ledgermq_common::message::Message;
 use ledgermq_common::{ConsumerGroupName, GroupName, QueueId, QueueOffset, TopicName};
 use ledgermq_edge::request::{CallContext, QueueOf};
+use ledgermq_remoting::codes::{request, response};
 
 use super::*;
+use crate::remoting::{self, Nothing, Wire};
 use crate::support::PATIENCE;
+use crate::topic_config::Fields;
 
 /// One node with the groups `g` and `h`.
 pub(super) fn two_groups() -> (Cluster, Http) {
@@ -190,4 +193,39 @@ fn an_empty_broker_group_responds_to_a_long_poll_at_once_while_another_has_a_bac
         .lines()
         .filter(|line| line.starts_with("rocketmq_rpc_latency_count") && line.contains("receive_message"));
     assert!(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>() > 24);
+}
+
+#[test]
+fn a_paused_group_and_a_forbidden_topic_stay_so_after_a_spread() {
+    let (cluster, _) = remoting::start(1, |config| {
+        config.listen.web = format!("127.0.0.1:{}", free_ports(1)[0]);
+        let home = config.groups[0].clone();
+        config.groups.push(GroupEntry { id: 2, name: "h".to_owned(), standby: true, ..home });
+    });
+    let (http, mut tool) =
+        (Http::of(&cluster.nodes[0]), Wire::connect(&cluster.nodes[0].config.listen.remoting));
+    create_in(&http, "g", "t", "NORMAL");
+    for (name, is_enabled) in [("paused", false), ("barred", true)] {
+        let body = json!({ "groupName": name, "consumeEnable": is_enabled }).to_string();
+        let set = tool.call_with(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &Nothing, body.into());
+        assert_eq!(set.code, response::SUCCESS, "{:?}", set.remark);
+    }
+    let forbid = Fields("group=barred topic=t readable=false");
+    assert_eq!(tool.call(request::UPDATE_AND_GET_GROUP_FORBIDDEN, &forbid).code, response::SUCCESS);
+
+    eventually("the new broker group", || {
+        (http.request("PUT", "/v1/cluster/groups/h", "").status == 200).then_some(())
+    });
+    http.post("/v1/topics/t/spread", "").ok();
+    eventually("sends to the new group", || {
+        http.send("t", "", "order");
+        (stored(&http, "t")[1] > 0).then_some(())
+    });
+    // A receive may ask only one broker group, so each consumer group tries several times.
+    for name in ["paused", "barred"].repeat(4) {
+        let received = http.post(&format!("/v1/topics/t/groups/{name}/receive?wait_ms=200"), "");
+        assert!(received.json["messages"].as_array().is_none_or(Vec::is_empty), "{name}: {received:?}");
+    }
+    let sent: u64 = stored(&http, "t").iter().sum();
+    http.receive("/v1/topics/t/groups/other", "", sent as usize);
 }

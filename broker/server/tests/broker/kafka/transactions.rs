@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ledgermq_broker::config::GroupEntry;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_kafka::*;
 use ledgermq_proto::rocketmq::{Code, Message, QueryOffsetPolicy};
@@ -374,4 +375,25 @@ fn a_tool_finds_an_open_transaction_and_aborts_it_in_all_its_partitions() {
     let data =
         eventually("the marker", || client.fetch(&request).pop().filter(|data| data.last_stable_offset == 2));
     assert_eq!(records_of(&data), []);
+}
+
+#[test]
+fn a_transaction_ends_although_one_of_its_broker_groups_was_dropped() {
+    let mut cluster = start_with(2, |config| {
+        config.groups[0].members = vec![1];
+        let home = config.groups[0].clone();
+        config.groups.push(GroupEntry { id: 2, name: "g2".to_owned(), members: vec![2], ..home });
+    });
+    let mut client = Client::of(&cluster.nodes[0]);
+    client.create(TOPIC);
+    let teller = Teller::init(&mut client, 600_000).unwrap();
+    assert_eq!(teller.add(&mut client, &PARTITIONS), ErrorCode::NONE);
+    assert_eq!(teller.write(&mut client, 0, 0, "kept"), ErrorCode::NONE);
+
+    cluster.nodes[1].kill();
+    admin(&cluster.nodes[0], "POST", "/v1/cluster/groups/g2/drop", &json!({ "lose_data": true }));
+    assert_eq!(teller.end(&mut client, true), ErrorCode::NONE);
+    let fetched = client.fetch(&FetchRequest { isolation_level: 1, ..fetch_request(TOPIC, &[(0, 0)], 0) });
+    assert_eq!(values(&records_of(&fetched[0])), ["kept"]);
+    assert!(Teller::init(&mut client, 600_000).is_ok());
 }
