@@ -80,11 +80,14 @@ async fn producers_that_were_forgotten_while_idle_continue_without_an_error() ->
     let mut report = Vec::new();
     while let Some(line) = lines.next_line().await? {
         if line == "half" {
-            // A broker follows a step of its clock at once only when it starts.
-            for broker in Vec::from_iter(bed.cluster.brokers()) {
-                bed.cluster.clock(broker)?.step_to(IDLE_MS)?;
-                bed.restart(broker).await?;
+            // A cluster follows a step of its clocks at once only when all its brokers start.
+            let brokers = Vec::from_iter(bed.cluster.brokers());
+            for broker in &brokers {
+                bed.cluster.kill(*broker)?;
+                bed.cluster.clock(*broker)?.step_to(IDLE_MS)?;
             }
+            brokers.iter().try_for_each(|broker| bed.cluster.restart(*broker))?;
+            bed.cluster.wait_ready(std::time::Duration::from_secs(60)).await?;
             input.write_all(b"\n").await?;
         } else {
             report.push(line);
