@@ -70,7 +70,8 @@ impl GroupBackup {
     /// Differs between two sources unless they have the same start, and so the same log.
     pub fn source_id(&self) -> String {
         let first = self.start.snapshot.first().or(self.log.first().map(|log| &log.file));
-        format!("{} {} {first:?}", self.store.path(&self.series).display(), self.start.next_index)
+        let (path, chosen) = (self.store.path(&self.series), &self.store.chosen_series);
+        format!("{} {} {first:?} {chosen:?}", path.display(), self.start.next_index)
     }
 
     pub fn segment_bytes(&self) -> u64 {
@@ -174,13 +175,13 @@ impl GroupBackup {
 
     /// The end of the log, with at least the entries that were written after that time.
     pub fn entries_since(&self, since_ms: u64) -> Entries {
-        Entries { chunks: self.log_files(since_ms), next_index: None }
+        Entries::of(self.log_files(since_ms))
     }
 
     /// The entries of the last file.
     pub fn last_entries(&self) -> Entries {
         let last = Vec::from_iter(self.log.last().map(|log| log.file.clone()));
-        Entries { chunks: ChunkReader::new(&self.store, last), next_index: None }
+        Entries::of(ChunkReader::new(&self.store, last))
     }
 
     /// Whether [`Self::entries_since`] would read the whole log.
@@ -201,6 +202,10 @@ pub struct Entries {
 }
 
 impl Entries {
+    pub(crate) fn of(chunks: ChunkReader) -> Self {
+        Self { chunks, next_index: None }
+    }
+
     fn read(&mut self) -> Result<Option<Vec<Entry>>> {
         let Some(chunk) = self.chunks.next_chunk()? else { return Ok(None) };
         let unreadable = |_| self.chunks.error("contains data that this release cannot read");

@@ -203,7 +203,9 @@ impl Backup {
             }
             found.extend(choose(&all, until_ms, &mut warnings).await?);
         }
-        if let Some(unknown) = store.chosen_series.iter().find(|name| !known_series.contains(name)) {
+        if let Some(unknown) =
+            store.chosen_folders().find(|name| known_series.iter().all(|known| known != name))
+        {
             return Err(
                 store.error("", format!("has no complete series {unknown}; --series takes GROUP/NAME"))
             );
@@ -266,7 +268,8 @@ async fn group_ids(store: &Store) -> Result<Vec<u32>> {
 
 /// Drops the series that rival the chosen one. Fails if two histories were written at that time, and none is chosen.
 fn keep_one_history(store: &Store, all: &mut Vec<Series>, until_ms: u64) -> Result<()> {
-    if let Some(at) = all.iter().position(|series| store.chosen_series.contains(&series.folder())) {
+    if let Some(at) = all.iter().position(|series| store.chosen_folders().any(|name| name == series.folder()))
+    {
         all.truncate(at + 1);
         let chosen = all[at].clone();
         all.retain(|series| !series.overlaps(&chosen));

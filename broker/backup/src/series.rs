@@ -25,7 +25,9 @@
 //! | an object is altered | an error names it |
 //! | retention has deleted entries before their upload, or the group was recovered | a new series begins |
 //! | two histories of a group write at once | each keeps its own series, and a restore asks which one is meant |
+//! | the same with one identity, from a copy of a disk | each keeps its own [`Branch`], and a restore asks likewise |
 
+mod forks;
 mod survey;
 mod upload;
 
@@ -34,9 +36,10 @@ use std::fmt;
 use ledgermq_proto::admin::LogMark;
 use serde::{Deserialize, Serialize};
 
+pub use self::forks::Branch;
 pub use self::survey::{Gap, Survey, Tail};
 pub use self::upload::{CopyError, Pieces, SNAPSHOT_CHUNK_BYTES};
-use crate::chunk_file::Seal;
+use crate::chunk_file::{Seal, StoredFile};
 use crate::{CONTENTS, Contents, Cut, Layout, Point, Result, Store, json_file};
 
 const HEAD: &str = "head.json";
@@ -240,6 +243,10 @@ impl Series {
     pub fn folder(&self) -> String {
         let Owner { origin, id, recoveries } = self.owner;
         format!("{}/{recoveries}-{:013}-{origin:016x}-{id:016x}", self.group, self.started_ms)
+    }
+
+    fn log_file(&self, object: LogObject) -> StoredFile {
+        StoredFile { key: self.key(&format!("log/{}", object.name())), seal: Ok(object.seal) }
     }
 
     fn key(&self, name: &str) -> String {

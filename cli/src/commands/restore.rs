@@ -39,7 +39,7 @@ pub struct RestoreArgs {
     /// Verify every byte and that no retained message is missing, and print the times that can be restored.
     #[arg(long, conflicts_with = "until")]
     check: bool,
-    /// The series to use, as GROUP/NAME, where two histories of a broker group were archived at once. May be repeated.
+    /// The series to use, as the error names it, where two histories of a broker group were archived at once. May be repeated.
     #[arg(long, value_name = "SERIES")]
     series: Vec<String>,
     /// Restore even if retained messages are missing from the backup. Those messages are lost.
@@ -194,6 +194,6 @@ fn told(restored: &[Restored]) -> (String, Value) {
     }
     let active = restored.iter().filter(|group| !group.is_standby).count();
     let cut = cut_line(active, restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));
-    let next = "next, start all nodes, the restored ones first; messages that were older than their retention expire immediately";
+    let next = "next, start all nodes, the restored ones first; a stop of an hour or more does not count towards retention";
     (format!("{}{cut}\n{next}", lines.join("\n")), json!(rows))
 }

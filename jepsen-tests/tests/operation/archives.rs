@@ -44,6 +44,18 @@ async fn archived(bed: &Bed, archive: &Path) -> Result<Value> {
     .await
 }
 
+/// Waits until a message with that body has been uploaded.
+async fn has_object(archive: &Path, body: &str) -> Result<()> {
+    let has_body = |bytes: Vec<u8>| bytes.windows(body.len()).any(|bytes| bytes == body.as_bytes());
+    eventually(async || {
+        let mut objects =
+            files(archive)?.into_keys().filter(|path| path.extension().is_some_and(|it| it == "log"));
+        ensure!(objects.any(|path| std::fs::read(path).is_ok_and(has_body)), "no object has {body}");
+        Ok(())
+    })
+    .await
+}
+
 /// Waits for a finding with that code and those words.
 pub async fn finds(bed: &Bed, code: &str, words: &str) -> Result<()> {
     let admin = connect(&bed.cluster.broker_access_points()).await?.admin();
@@ -315,5 +327,56 @@ async fn the_log_is_kept_for_the_archive_which_reports_a_gap_and_expires_by_itse
     restore(&bed, archive, &[])?;
     start(&mut bed, &[1]).await?;
     assert_eq!(stored(&bed).await?, sent);
+    bed.passed().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_started_copy_of_a_disk_does_not_displace_the_original() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path();
+    let mut drill = Bed::make(|plan| (plan.brokers, plan.nameservers) = (1, 0)).await?;
+    empty(&mut drill, &[1])?;
+    drill.cluster.override_setting(format!("archive.url={}", archive.display()));
+    drill.cluster.override_setting("archive.interval_ms=100".to_owned());
+    let mut bed = Bed::make(|plan| {
+        archiving(plan, archive);
+        plan.brokers = 1;
+    })
+    .await?;
+    let mut sent = send(&mut bed, "before").await?;
+    archived(&bed, archive).await?;
+    bed.cluster.pause(Broker(1))?;
+    let [from, to] = [&bed, &drill].map(|bed| bed.cluster.data_dir(Broker(1)));
+    ensure!(std::process::Command::new("cp").arg("-a").args([from, to]).status()?.success());
+    start(&mut drill, &[1]).await?;
+    for round in ["drill", "more", "most"] {
+        send(&mut drill, round).await?;
+    }
+    archived(&drill, archive).await?;
+
+    bed.cluster.resume(Broker(1))?;
+    sent.extend(send(&mut bed, "during").await?);
+    finds(&bed, "archive_failing", "another history of this broker group").await?;
+    has_object(archive, "<during 19>").await?;
+    // The copy writes the head last, and the original restarts.
+    bed.cluster.kill(Broker(1))?;
+    send(&mut drill, "last").await?;
+    has_object(archive, "<last 19>").await?;
+    drill.passed().await?;
+    start(&mut bed, &[1]).await?;
+    sent.extend(send(&mut bed, "after").await?);
+    has_object(archive, "<after 19>").await?;
+
+    empty(&mut bed, &[1])?;
+    bed.cluster.override_setting("archive.url=".to_owned());
+    let error = restore(&bed, archive, &[]).err().context("a history was chosen silently")?.to_string();
+    let mut restored = Vec::new();
+    for name in error.split("--series ").skip(1).filter_map(|rest| rest.split(' ').next()) {
+        restore(&bed, archive, &["--series", name])?;
+        start(&mut bed, &[1]).await?;
+        restored.push(stored(&bed).await?);
+        empty(&mut bed, &[1])?;
+    }
+    ensure!(restored.len() == 2 && restored.contains(&sent), "{error}: {restored:?}");
     bed.passed().await
 }

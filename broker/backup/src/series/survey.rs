@@ -33,23 +33,23 @@ impl fmt::Display for Gap {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Stretch {
+pub(super) enum Stretch {
     Stored(LogObject),
     Missing(Gap),
 }
 
 pub struct Survey {
-    series: Series,
+    pub(super) series: Series,
     /// Those with all their parts, in the order of the log.
-    bases: Vec<Base>,
+    pub(super) bases: Vec<Base>,
     /// The others, each with what it lacks.
     pub broken_bases: Vec<String>,
     /// All objects in `base/`, with their sizes.
     base_objects: BTreeMap<String, u64>,
     /// Also those that are not needed.
-    objects: Vec<LogObject>,
+    pub(super) objects: Vec<LogObject>,
     /// From the oldest base on.
-    log: Vec<Stretch>,
+    pub(super) log: Vec<Stretch>,
 }
 
 /// The last log object that a listing has shown.
@@ -104,7 +104,8 @@ impl Series {
     }
 
     pub async fn to_backup(&self, warnings: &mut Vec<String>) -> Result<GroupBackup> {
-        let Survey { series, bases, broken_bases, log, .. } = self.survey().await?;
+        let Survey { series, bases, broken_bases, log, .. } =
+            self.survey().await?.of_one_history(warnings).await?;
         // An upload ends with an object that is not full; one that is full may be continued by the missing one.
         let mut complete_ms = bases.first().map_or(0, |base| base.earliest.taken_ms);
         let mut complete_before = |stretch: &Stretch| {
@@ -118,10 +119,7 @@ impl Series {
         let log = Vec::from_iter(log.into_iter().map(|stretch| (complete_before(&stretch), stretch)).map(
             |(complete_ms, stretch)| match stretch {
                 Stretch::Stored(object) => LogFile {
-                    file: StoredFile {
-                        key: self.key(&format!("log/{}", object.name())),
-                        seal: Ok(object.seal),
-                    },
+                    file: self.log_file(object),
                     last_index: object.last,
                     segment: Some(object.segment),
                     taken_ms: object.taken_ms,
@@ -272,7 +270,7 @@ impl Survey {
 
 /// Chooses the objects that reach furthest from the oldest base. Those of different leaders overlap, and an upload that
 /// was interrupted leaves objects after a hole, which is a gap only up to `vouched`.
-fn join(bases: &[Base], objects: &[LogObject], vouched: Option<u64>) -> Vec<Stretch> {
+pub(super) fn join(bases: &[Base], objects: &[LogObject], vouched: Option<u64>) -> Vec<Stretch> {
     let Some(oldest) = bases.first() else { return Vec::new() };
     let (mut log, mut after, mut taken_ms) = (Vec::new(), oldest.before(), oldest.taken_ms);
     let mut rest = objects;

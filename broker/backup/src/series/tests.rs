@@ -262,3 +262,34 @@ async fn an_unchanged_part_is_uploaded_once_and_stays_while_a_snapshot_has_it() 
     Backup::open(&store).unwrap().verify().unwrap();
     assert_eq!(indexes(&store).unwrap(), Vec::from_iter(26..=40));
 }
+
+/// The terms of the entries of each history that a restore offers.
+fn terms_of_each_history(store: &Store) -> Vec<Vec<u64>> {
+    let error = Backup::open(store).unwrap_err().to_string();
+    let names = error.split("--series ").skip(1).filter_map(|rest| rest.split(' ').next());
+    let terms = |name: &str| {
+        let entries = entries(&store.clone().for_restore(&[name.to_owned()])).unwrap();
+        entries.iter().map(|entry| entry.term).collect()
+    };
+    names.map(terms).collect()
+}
+
+#[tokio::test]
+async fn a_restore_asks_which_of_two_histories_in_a_series_is_meant() {
+    for ends in [&[5][..], &[6], &[4, 7]] {
+        let (_directory, store, mut original) = archive(&[3]).await;
+        Leader { salt: 100, ..Leader::default() }.upload(&mut original.clone(), &[6, 9]).await;
+        Leader::default().upload(&mut original, ends).await;
+        let own = vec![0; *ends.last().unwrap() as usize + 1];
+        assert_eq!(terms_of_each_history(&store), [own, vec![0, 0, 0, 0, 100, 100, 100, 100, 100, 100]]);
+    }
+}
+
+#[tokio::test]
+async fn the_head_of_an_idle_history_contradicts_the_entries_of_a_copy() {
+    let (_directory, store, mut original) = archive(&[1]).await;
+    Leader { salt: 100, ..Leader::default() }.upload(&mut original.clone(), &[2]).await;
+    original.head.latest.taken_ms = 60_000;
+    json_file::put(&store, &original.key(HEAD), &original.head).await.unwrap();
+    assert_eq!(terms_of_each_history(&store), [vec![0, 0], vec![0, 0, 100]]);
+}

@@ -12,6 +12,7 @@
 //! | the archive has entries of this history that the log lacks, as on a copied disk | likewise |
 //! | the history that a recovery replaced has written since | likewise, unless this one has a series already |
 //! | a recovered copy has begun a series | this history continues its own, and reports the other |
+//! | a started copy has written to the same series | each history continues its own branch, reports it and deletes nothing |
 //! | all members are empty | they create the group by themselves only if the archive is known not to have it |
 
 mod upkeep;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use ledgermq_backup::Layout;
-use ledgermq_backup::series::{self, CLOCK_TOLERANCE_MS, Owner, Pieces, Series};
+use ledgermq_backup::series::{self, Branch, CLOCK_TOLERANCE_MS, Owner, Pieces, Series};
 use ledgermq_common::clock::Clock as _;
 use ledgermq_common::{LogIndex, PhysicalOffset};
 use ledgermq_edge::Edge;
@@ -161,7 +162,14 @@ impl Archiver<'_> {
                 series.insert(found)
             }
         };
-        let copy = match LogCopy::begin(self.node, self.hosted, series.last()).await? {
+        let mut copy = LogCopy::begin(self.node, self.hosted, series.last()).await?;
+        if matches!(copy, Err(ExportError::OtherHistory { .. }))
+            && let Some(own) = self.own_branch(series).await?
+        {
+            series.continue_branch(&own);
+            copy = LogCopy::begin(self.node, self.hosted, series.last()).await?;
+        }
+        let copy = match copy {
             Err(why @ ExportError::OtherHistory { .. }) => {
                 self.is_foreign.store(true, Ordering::Relaxed);
                 return Err(format!(
@@ -185,6 +193,27 @@ impl Archiver<'_> {
         self.needs_cut.fetch_or(!was_restorable, Ordering::Relaxed);
         *self.current.lock() = Some(series.clone());
         Ok(())
+    }
+
+    /// Where this history ends, if another one has written the head of its series.
+    async fn own_branch(&self, series: &Series) -> Result<Option<Branch>> {
+        // The answer does not change, and a survey is costly.
+        if self.is_foreign.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let mut own = None;
+        for branch in series.survey().await?.branches(&mut Vec::new()).await {
+            if !self.is_of_other_history(branch.last()).await? {
+                own = Some(branch);
+            }
+        }
+        Ok(own)
+    }
+
+    async fn is_of_other_history(&self, LogMark { index, chain }: LogMark) -> Result<bool> {
+        let group = self.hosted.group().clone();
+        let after = move || group.export(Some((LogIndex(index), chain))).err();
+        Ok(matches!(tokio::task::spawn_blocking(after).await?, Some(ExportError::OtherHistory { .. })))
     }
 
     /// The series of this group's history, or else a new one. Fails if the archive belongs to another cluster.

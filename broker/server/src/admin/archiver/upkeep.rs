@@ -105,6 +105,15 @@ impl Archiver<'_> {
             }
         }
         let mut survey = series.survey().await?;
+        for last in survey.last_entries() {
+            if self.is_of_other_history(last).await? {
+                return Err(format!(
+                    "another history of this broker group has written to {series}, as a started copy of a disk does, \
+                     so a restore needs --series; stop the copy, and set archive.url to a new place"
+                )
+                .into());
+            }
+        }
         let first_local = self.hosted.group().status().purged.map_or(0, |purged| purged.get() + 1);
         if self.needs_base(&survey, first_local) {
             series.add_base(self.pieces(LogCopy::begin(self.node, self.hosted, None).await??)).await?;
