@@ -1,6 +1,6 @@
 //! A broker group whose disks are all lost.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use ledgermq_cluster::Member::Broker;
 use ledgermq_jepsen_tests::bed::Bed;
 
@@ -8,13 +8,17 @@ use crate::backups::empty;
 use crate::disasters::{send, stored};
 use crate::{eventually, refused, says};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_listed_group_does_not_start_empty_and_is_dropped_only_with_its_loss_accepted() -> Result<()> {
-    let mut bed = Bed::stable(|plan| {
+async fn two_groups() -> Result<Bed> {
+    Bed::stable(|plan| {
         (plan.brokers, plan.groups, plan.nameservers) = (2, 2, 0);
         plan.members = [(1, vec![1]), (2, vec![2])].into();
     })
-    .await?;
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listed_group_does_not_start_empty_and_is_dropped_only_with_its_loss_accepted() -> Result<()> {
+    let mut bed = two_groups().await?;
     bed.admin(&["topic", "create", "orders", "--queues", "2"])?;
     let remove = |bed: &Bed, more: &[&str]| {
         let command = [&["cluster", "remove-group", "group-2", "--dead", "--yes"], more].concat();
@@ -33,5 +37,31 @@ async fn a_listed_group_does_not_start_empty_and_is_dropped_only_with_its_loss_a
     eventually(async || bed.admin(&["topic", "create", "other"])).await?;
     let sent = send(&mut bed, "after").await?;
     assert_eq!(stored(&bed).await?, sent);
+    bed.passed().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_home_group_of_one_member_does_not_start_empty() -> Result<()> {
+    let mut bed = two_groups().await?;
+    send(&mut bed, "before").await?;
+    empty(&mut bed, &[1])?;
+    bed.cluster.restart(Broker(1))?;
+    says(&bed, Broker(1), "If the group had data, mount its volumes or restore it").await?;
+    bed.passed().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_configuration_lacks_a_group_does_not_call_it_dead() -> Result<()> {
+    let mut bed = two_groups().await?;
+    send(&mut bed, "before").await?;
+    let path = bed.cluster.config_path(Broker(1));
+    let mut config: toml::Table = std::fs::read_to_string(&path)?.parse()?;
+    config["groups"].as_array_mut().context("the groups")?.truncate(1);
+    std::fs::write(&path, config.to_string())?;
+    bed.cluster.kill(Broker(1))?;
+    bed.cluster.restart(Broker(1))?;
+    let command = ["cluster", "remove-group", "group-2", "--dead", "--yes", "--lose-data"];
+    let asked = bed.cluster.access_point(Broker(1))?;
+    eventually(async || refused(bed.admin_at(&asked, &command), "send the command to node 2")).await?;
     bed.passed().await
 }

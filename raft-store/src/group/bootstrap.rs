@@ -25,6 +25,9 @@ impl Bootstrap {
         let first = nodes.keys().next().copied().unwrap_or_default();
         let is_first = first == *self.raft.node_id();
         let veto = self.options.veto.as_ref().and_then(|veto| (veto.0)());
+        if veto.as_ref().is_some_and(String::is_empty) {
+            return Ok(false);
+        }
         let veto =
             veto.or((!self.options.auto_bootstrap).then(|| "cluster.auto_bootstrap is false".to_owned()));
         if let Some(veto) = veto

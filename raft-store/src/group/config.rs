@@ -135,7 +135,7 @@ pub struct StartOptions {
     pub configured: Vec<Member>,
 }
 
-/// Returns why blank members must not create the group now.
+/// Returns why blank members must not create the group now. An empty reason means that it is not known yet.
 #[derive(Clone)]
 pub struct Veto(pub Arc<dyn Fn() -> Option<String> + Send + Sync>);
 

@@ -190,6 +190,7 @@ pub async fn exchange(node: &Node) {
         }
         node.maps().merge(response.clone(), Report::Response { confirmed: &confirmed });
     }
+    node.maps().note_all_asked();
 }
 
 async fn exchange_with(node: &Node, peer: &str) -> Option<KnownGroups> {

@@ -72,6 +72,8 @@ pub struct MapKeeper {
     /// This node has heard the list of the directory from its leader, or leads it.
     has_heard_home: AtomicBool,
     leads_home: AtomicBool,
+    /// Each other node has reported, or has had the time to.
+    has_asked_all: AtomicBool,
 }
 
 impl ClusterMap {
@@ -190,6 +192,7 @@ impl MapKeeper {
             is_unconfirmed: AtomicBool::new(false),
             has_heard_home: AtomicBool::new(false),
             leads_home: AtomicBool::new(false),
+            has_asked_all: AtomicBool::new(config.nodes.len() <= 1),
         };
         match fs::read(keeper.file()).map(|bytes| decode(&bytes)) {
             Ok(Some(stored)) => keeper.resume(stored),
@@ -361,9 +364,12 @@ impl MapKeeper {
         map.groups.len().max(map.known.listed().count()) > 1
     }
 
-    /// Why empty members must not create this group by themselves.
+    /// Why empty members must not create this group by themselves. Empty until the other nodes have been asked.
     pub fn bootstrap_veto(&self, group: GroupId) -> Option<String> {
-        // First, because the list arrives before it.
+        // First, because the list arrives before them.
+        if !self.has_asked_all.load(Ordering::Acquire) {
+            return Some(String::new());
+        }
         let has_heard_home = self.has_heard_home.load(Ordering::Relaxed);
         let map = self.map();
         // All listed groups have responded to an import.
@@ -372,11 +378,18 @@ impl MapKeeper {
         if (is_imported || has_identity) && map.known.listed().any(|listed| listed.id == group.get()) {
             return Some("the directory of the cluster lists the group".to_owned());
         }
-        let home = home_of(&map.view).filter(|home| home.id != group && !has_heard_home)?;
-        Some(format!(
-            "only the leader of {}, which has not responded yet, knows whether the group existed",
-            home.name
-        ))
+        let home = home_of(&map.view)?;
+        if home.id == group {
+            return has_identity.then(|| "another node knows the group".to_owned());
+        }
+        let name = &home.name;
+        (!has_heard_home).then(|| {
+            format!("only the leader of {name}, which has not responded yet, knows whether the group existed")
+        })
+    }
+
+    pub fn note_all_asked(&self) {
+        self.has_asked_all.store(true, Ordering::Release);
     }
 
     /// Until another node reports, the map may lack groups that were added to the cluster.
