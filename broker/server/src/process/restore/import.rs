@@ -144,6 +144,14 @@ impl<'a> Copy<'a> {
                 break;
             }
         }
+        if let Some(at) = self.seen.cursor.ends_at_wrong_clock() {
+            ledgermq_common::output::note(format!(
+                "warning: {} is restored only up to {}. A clock that was ahead dated the next entries, so some may \
+                 precede --until; a time after the correction of that clock restores them",
+                saved.name(),
+                ledgermq_common::times::date_of(at)
+            ));
+        }
         Ok(())
     }
 

@@ -23,6 +23,8 @@ pub(super) struct Stamps {
     last_ms: u64,
     /// The entries up to this one were written before the target, whatever their stamps say.
     early_through: Option<u64>,
+    /// The index and the time of the last entry that was judged to be after the target.
+    late: Option<(u64, u64)>,
 }
 
 impl Stamps {
@@ -35,7 +37,17 @@ impl Stamps {
         if self.early_through < Some(index) && at_ms - self.last_ms >= JUMP_MS_MIN {
             self.early_through = last_early_entry(saved, index, self.last_ms..=until_ms);
         }
-        self.early_through < Some(index)
+        let is_after = self.early_through < Some(index);
+        self.late = is_after.then_some((index, at_ms));
+        is_after
+    }
+
+    /// Whether the log returns to earlier times after that entry, which may then precede the target.
+    pub(super) fn is_in_doubt(&self, saved: &GroupBackup) -> bool {
+        let jump = self.late.filter(|(_, at_ms)| at_ms.saturating_sub(self.last_ms) >= JUMP_MS_MIN);
+        jump.is_some_and(|(index, at_ms)| {
+            last_early_entry(saved, index, self.last_ms..=at_ms - JUMP_MS_MIN).is_some()
+        })
     }
 }
 

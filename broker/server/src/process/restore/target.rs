@@ -147,6 +147,11 @@ impl<'a> Cursor<'a> {
         Self { saved, limit, stamps: Stamps::default(), end: LogEnd::default() }
     }
 
+    /// The time of the end, if the entry after it has a stamp that cannot be compared with the target.
+    pub fn ends_at_wrong_clock(&self) -> Option<UnixMillis> {
+        self.stamps.is_in_doubt(self.saved).then_some(self.end.at)
+    }
+
     /// Moves to `entry`, unless the restore ends before it.
     pub fn advance(&mut self, entry: &Entry) -> bool {
         let (saved, limit, stamp) = (self.saved, self.limit, stamp_of(entry).unwrap_or(0));
@@ -344,11 +349,12 @@ fn archived_cut(backup: &Backup, until: Option<UnixMillis>) -> Result<Option<Cut
             None if !home.begins_after(since_ms) => window_ms = window_ms.saturating_mul(16),
             None if !has_cuts => return Ok(None),
             None => {
-                return Err(RestoreError::Refused(
-                    "the archive has no cut up to that time that all broker groups reach. `restore --check` prints \
-                     the times that can be restored; --no-cut restores each group by itself"
-                        .to_owned(),
-                ));
+                let lacks = backup.lacking.first().map(|id| format!(", and nothing of the one with id {id}"));
+                return Err(RestoreError::Refused(format!(
+                    "the archive has no cut up to that time that all broker groups reach{}. `restore --check` prints \
+                     the times that can be restored; --no-cut restores each group by itself",
+                    lacks.unwrap_or_default()
+                )));
             }
         }
     }
