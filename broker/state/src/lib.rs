@@ -193,7 +193,7 @@ pub use command::{
     SetMixedTopic, SetPops, TakeRetries, TakenRetry, TopicSubscription, UnlockQueues, UnlockedQueue,
 };
 pub use command::{JoinTopic, Roster, RosterNode};
-pub use command::{RewindTime, SkipMessages};
+pub use command::{RecordPauses, RewindTime, SkipMessages};
 pub use consume_queue::{InBatch, IndexEntry, Span, SpanContent, SpanMarker};
 pub use dead_letters::{DeliveryState, EndedDelivery};
 pub use digest::StateDigest;

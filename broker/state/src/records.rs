@@ -241,7 +241,7 @@ records! {
     AuditHead AccessRole
     AssignmentBasis Ownership
     Skips Deletions UnreadLoss SizeLoss Redriven
-    Rewound TimeCaps EarlierFires
+    Rewound TimeCaps EarlierFires RecordedPauses
 }
 
 fn encode_key<R: Record>(key: R::Key) -> Vec<u8> {

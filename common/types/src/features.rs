@@ -139,6 +139,9 @@ pub const MESSAGE_ENDS: FeatureLevel = FeatureLevel::new(5);
 /// The log time can go back after a wrong clock has moved it ahead (`broker/state/src/applied/rewind.rs`).
 pub const TIME_REWIND: FeatureLevel = FeatureLevel::new(5);
 
+/// The log records the [pauses](crate::pauses), so apply and a restored group know them.
+pub const RECORDED_PAUSES: FeatureLevel = FeatureLevel::new(5);
+
 /// A leader lists the subscribers of all topics in one pass (`broker/server/src/execution/progress.rs`).
 pub const SUBSCRIBER_LISTS: FeatureLevel = FeatureLevel::new(5);
 

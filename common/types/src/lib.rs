@@ -20,6 +20,7 @@ pub mod message;
 pub mod names;
 pub mod newer;
 pub mod output;
+pub mod pauses;
 pub mod printable;
 pub mod queue_layout;
 pub mod quota;

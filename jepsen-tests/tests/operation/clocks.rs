@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use ledgermq_client::{ConsumerOptions, Message};
+use ledgermq_client::{ConsumerOptions, Message, Position, PullOptions};
 use ledgermq_cluster::Member::{self, Broker};
 use ledgermq_cluster::http_get;
 use ledgermq_common::clock::{Clock as _, SystemClock};
@@ -161,6 +161,40 @@ async fn a_log_that_the_fifth_release_stamped_ahead_is_rolled_to_the_right_time(
     empty(&mut bed, &[1, 2, 3])?;
     offline(&bed, 1, &["restore", "--from", &directory.path().display().to_string(), "--until", &until])?;
     start(&mut bed, &[1, 2, 3]).await?;
+    assert_eq!(stored(&bed).await?, sent);
+    bed.passed().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_keeps_what_a_clock_that_was_behind_has_dated() -> Result<()> {
+    let backup = tempfile::tempdir()?;
+    let mut bed = Bed::stable(|plan| {
+        (plan.brokers, plan.nameservers, plan.skewed_clocks) = (1, 0, true);
+        plan.broker_settings.push("topics.retention_check_ms=100".to_owned());
+    })
+    .await?;
+    let mut sent = send(&mut bed, "behind").await?;
+    restart_ahead(&mut bed, Broker(1), 96 * HOUR_MS)?;
+    bed.cluster.wait_ready(WITHIN).await?;
+    sent.append(&mut send(&mut bed, "corrected").await?);
+    let to = backup.path().display().to_string();
+    bed.admin(&["backup", "--to", &to])?;
+    empty(&mut bed, &[1])?;
+    offline(&bed, 1, &["restore", "--from", &to])?;
+    start(&mut bed, &[1]).await?;
+
+    // Retention has run when the message of another topic is gone.
+    bed.admin(&["topic", "create", "brief", "--queues", "1"])?;
+    bed.admin(&["topic", "set", "brief", "--retention", "1s", "--yes"])?;
+    let client = connect(&bed.cluster.broker_access_points()).await?;
+    client.producer().send(Message::new("brief", "brief")).await?;
+    let reader = client.pull_consumer(PullOptions::new("auditors"));
+    let queue = reader.queues("brief").await?.remove(0);
+    eventually(async || {
+        ensure!(reader.offset(&queue, Position::Beginning).await? == 1, "the message has not expired");
+        Ok(())
+    })
+    .await?;
     assert_eq!(stored(&bed).await?, sent);
     bed.passed().await
 }

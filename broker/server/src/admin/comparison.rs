@@ -133,6 +133,7 @@ impl Comparison {
                 }
                 starting.take_if(|_| agreement.knows_time());
             }
+            agreement.note_all_asked();
             self.decide();
             starting.take();
             reported.update(&self.node).await;

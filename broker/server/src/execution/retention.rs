@@ -116,6 +116,7 @@ async fn look_once(
     sizes: &mut QueueSizes,
     postponement: &mut Postponement,
 ) -> Result<(), Ended> {
+    hosted.record_pauses().await?;
     let settings = hosted.retention();
     let (now, pauses) = (hosted.now(), hosted.pauses());
     let mut measured = std::mem::take(sizes);

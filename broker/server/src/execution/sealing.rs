@@ -98,6 +98,7 @@ async fn propose(group: &Weak<HostedGroup>, round: u64) -> Result<(), Ended> {
     if !hosted.leads() || !hosted.may_delete() || hosted.state.feature_level() < features::KEPT_FILES {
         return Ok(());
     }
+    hosted.record_pauses().await?;
     let planner = Arc::clone(&hosted);
     let plan = move || {
         let planning = Planning { kept_room_bytes: kept_room_bytes(&planner), round, ..planning(&planner) };

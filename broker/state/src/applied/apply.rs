@@ -148,6 +148,7 @@ impl Applied {
             Command::BeginHistory(command) => Ok(self.begin_history(command)),
             Command::FollowHistory(command) => Ok(self.follow_history(&command)),
             Command::RecordCut(cut) => Ok(self.record_cut(cut)),
+            Command::RecordPauses(command) => Ok(self.record_pauses(&command)),
             Command::RewindTime(command) => Ok(self.rewind_time(command, effects)),
             Command::DeadLetter(command) => self.dead_letter(&command, payload_at, effects),
             Command::RedriveDeadLetters(command) => self.redrive(&command, effects),

@@ -1,4 +1,4 @@
-//! Sets the log time back after a wrong clock has moved it ahead (ADR 0094).
+//! Sets the log time back after a wrong clock has moved it ahead, and keeps the pauses (ADR 0094).
 //!
 //! Afterwards the state holds no time of the past that is later than the log time, so all other code can assume that
 //! the log time never decreases.
@@ -16,17 +16,19 @@
 //! | `Rewound` | `T` 1 | the sum of all rewinds in ms |
 //! | `TimeCaps` | `T` 2, topic u32 | for each rewind the new log time, and where each queue ended |
 //! | `EarlierFires` | `T` 3 | see [`EarlierFires`](crate::timers::EarlierFires) |
+//! | `RecordedPauses` | `T` 4 | the length of each pause in ms, by its end |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::pauses::{Pause, PauseLengths, Pauses};
 
 use super::Applied;
 use super::apply::Effects;
 use crate::answer::Answer;
-use crate::command::RewindTime;
+use crate::command::{RecordPauses, RewindTime};
 use crate::consume_queue::Span;
 use crate::machine::BrokerState;
 use crate::names::TopicId;
@@ -42,10 +44,12 @@ type CapsOfTopic = Vec<(UnixMillis, BTreeMap<u32, u64>)>;
 pub(crate) struct Rewinds {
     total_ms: u64,
     caps: BTreeMap<TopicId, Arc<CapsOfTopic>>,
+    pauses: PauseLengths,
 }
 
 alone! { Rewound: b"T\x01", u64, rewinds.total_ms }
 in_map! { TimeCaps: b"T\x02", TopicId => Arc<CapsOfTopic>, rewinds.caps }
+alone! { RecordedPauses: b"T\x04", PauseLengths, rewinds.pauses }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rewind {
@@ -112,7 +116,23 @@ impl Applied {
         self.rewind_operations(rewind);
         self.rewind_reopenings(rewind);
         self.rewind_ages(rewind);
+        self.set_pauses(&self.pauses(rewind.to));
         Answer::ConfigSet(true)
+    }
+
+    pub(super) fn record_pauses(&mut self, command: &RecordPauses) -> Answer {
+        let all = Pause::all_of(&self.rewinds.pauses).chain(Pause::all_of(&command.lengths_ms));
+        self.set_pauses(&Pauses::new(self.scalars.now, all));
+        Answer::ConfigSet(true)
+    }
+
+    fn set_pauses(&mut self, pauses: &Pauses) {
+        self.rewinds.pauses = pauses.lengths_ms();
+        self.dirty.insert(RecordKey::RecordedPauses(Alone));
+    }
+
+    pub(crate) fn pauses(&self, now: UnixMillis) -> Pauses {
+        Pauses::new(now, Pause::all_of(&self.rewinds.pauses))
     }
 
     /// The log time as if it had never been set back.
@@ -215,6 +235,16 @@ impl Applied {
 }
 
 impl BrokerState {
+    /// Those that the log has recorded, up to `now`.
+    pub fn pauses(&self, now: UnixMillis) -> Pauses {
+        self.applied_state().pauses(now)
+    }
+
+    /// How long before `now` data of this age was written.
+    pub(crate) fn with_pauses_ms(&self, now: UnixMillis, age_ms: u64) -> u64 {
+        age_ms.saturating_add(self.pauses(now).within_ms(age_ms))
+    }
+
     /// The log time at the oldest retained part of the log.
     pub fn earliest_log_time(&self) -> UnixMillis {
         self.applied_state().keeping.marks.marks.first().map(|(_, time)| *time).unwrap_or_default()

@@ -140,7 +140,7 @@ pub use roster::{Roster, RosterNode};
 pub use seal::{CopyRecord, Seal, SealQueues};
 pub(crate) use send_back::{CARRIED_REFERENCE_AT, REFERENCE_AT};
 pub use send_back::{CarryRetry, SendBack, TakeRetries, TakenRetry};
-pub use time::RewindTime;
+pub use time::{RecordPauses, RewindTime};
 pub use timer::{AppendDelayed, FireTimers, RecallTimer, encode_delayed, encoded_delayed_bytes};
 pub use topic_config::{ConfigureTopic, SetKvConfig, SetRevokedPerm};
 pub use transaction::{
@@ -309,6 +309,7 @@ commands! {
     248 FollowHistory(FollowHistory) since HISTORIES,
     249 RecordCut(RecordCut) since CUTS,
     251 RewindTime(RewindTime) since TIME_REWIND,
+    252 RecordPauses(RecordPauses) since RECORDED_PAUSES,
     180 ConfigureTopic(ConfigureTopic) since TOPIC_CONFIG,
     181 SetRevokedPerm(SetRevokedPerm) since TOPIC_CONFIG,
     182 SetKvConfig(SetKvConfig) since TOPIC_CONFIG,

@@ -1,6 +1,7 @@
-//! The command that corrects the log time.
+//! The commands that correct the log time.
 
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::pauses::PauseLengths;
 
 use crate::encoded::encoded_fields;
 
@@ -11,3 +12,11 @@ pub struct RewindTime {
 }
 
 encoded_fields!(RewindTime { to });
+
+/// Adds periods that do not count towards the age of data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordPauses {
+    pub lengths_ms: PauseLengths,
+}
+
+encoded_fields!(RecordPauses { lengths_ms });

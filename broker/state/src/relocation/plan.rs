@@ -201,7 +201,7 @@ impl BrokerState {
             return None;
         }
         let clean_end = self.compactable_end(status, start.max(relocated_end), planning);
-        let matured = kept.passes.tombstones_end(planning.now, status.tombstone_retention_ms());
+        let matured = self.tombstones_end(status, &kept.passes, planning.now);
         let next = Seal {
             end: seal.end.max(clean_end),
             clean_end,
@@ -346,6 +346,11 @@ impl BrokerState {
         })
     }
 
+    /// Tombstones below this offset may be removed.
+    pub(super) fn tombstones_end(&self, status: &QueueStatus, passes: &Passes, now: UnixMillis) -> u64 {
+        passes.tombstones_end(now, self.with_pauses_ms(now, status.tombstone_retention_ms()))
+    }
+
     /// The offset up to which a pass may go, if the queue is compacted up to `start`.
     pub(super) fn compactable_end(&self, status: &QueueStatus, start: u64, planning: Planning) -> u64 {
         let QueueStatus { topic, queue, bounds, .. } = *status;
@@ -357,7 +362,7 @@ impl BrokerState {
         };
         let older_than =
             |ms: u64| end_of(&|span| ms == 0 || span.stored_at.saturating_add_ms(ms) < planning.now);
-        let old_end = older_than(setting(&MIN_COMPACTION_LAG_MS));
+        let old_end = older_than(self.with_pauses_ms(planning.now, setting(&MIN_COMPACTION_LAG_MS)));
         let heads_from = planning.heads_from;
         let by_space =
             end_of(&|span| span.physical < heads_from || (is_kept(span.physical) && heads_from.get() > 0));
@@ -382,7 +387,7 @@ impl BrokerState {
         if self.has_bytes(status, start..end, due_bytes) {
             return Some(Due::Growth);
         }
-        let matured = passes.tombstones_end(planning.now, status.tombstone_retention_ms());
+        let matured = self.tombstones_end(status, passes, planning.now);
         let lag_ms = config.number(&MAX_COMPACTION_LAG_MS).unwrap_or(u64::MAX);
         let is_late = |first: Span| first.stored_at.saturating_add_ms(lag_ms) <= planning.now;
         let has_due_tombstones = has_tombstones && matured == start && start > bounds.start;

@@ -118,7 +118,7 @@ impl Relocator {
                 items: items.into_iter().filter_map(KeptItem::into_record).collect(),
             }))
         };
-        let tombstones_end = relocation.passes.tombstones_end(now, status.tombstone_retention_ms());
+        let tombstones_end = step.state.tombstones_end(status, &relocation.passes, now);
         if from < relocation.pass_end && config.is_compacted() {
             let offsets = from.max(relocation.passes.clean_end())..relocation.pass_end;
             let latest = self.latest.take().filter(|latest| latest.end() == offsets.end);

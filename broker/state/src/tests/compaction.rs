@@ -298,6 +298,20 @@ fn messages_within_the_minimum_lag_and_behind_an_open_transaction_supersede_noth
 }
 
 #[test]
+fn a_jump_of_the_time_does_not_count_towards_the_minimum_lag() {
+    for mut bed in Bed::both() {
+        bed.replica.set_config(bed.topic, &[MIN_COMPACTION_LAG_MS.to(5_000)]);
+        bed.append(&[pair("a", "1"), pair("a", "2")]);
+        super::rewind::jump(&mut bed.replica);
+        bed.compact();
+        assert_eq!(bed.offsets(), [0, 1]);
+        bed.replica.pass_ms(6_000);
+        bed.compact();
+        assert_eq!(bed.offsets(), [1]);
+    }
+}
+
+#[test]
 fn the_head_of_a_queue_stays_whole() {
     for mut bed in Bed::both() {
         bed.replica.set_config(bed.topic, &[MAX_COMPACTION_LAG_MS.to(i64::MAX)]);

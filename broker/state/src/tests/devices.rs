@@ -479,3 +479,15 @@ fn after_a_recovery_a_session_forgets_its_packet_ids_and_is_not_present_until_it
     let next = home.connect("sensor", |_| {});
     assert!(next.is_resumed && next.state.held_ids.contains(&7));
 }
+
+#[test]
+fn a_jump_of_the_time_does_not_end_a_session() {
+    let mut home = Home::new();
+    for (offline_ms, is_resumed) in [(59_000, true), (60_000, false)] {
+        let epoch = home.connect("lamp", |_| ()).epoch;
+        home.lose(epoch);
+        super::rewind::jump(&mut home.replica);
+        home.replica.pass_ms(offline_ms);
+        assert_eq!(home.connect("lamp", |_| ()).is_resumed, is_resumed);
+    }
+}

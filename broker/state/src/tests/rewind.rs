@@ -68,3 +68,19 @@ fn messages_age_from_the_rewind_and_a_retry_is_still_stored_once() {
     assert_eq!(replica.state.expiry_plan(replica.now.saturating_add_ms(500), 1_000, None), []);
     assert_ne!(replica.state.expiry_plan(replica.now.saturating_add_ms(5_000), 1_000, None), []);
 }
+
+pub(super) fn jump(replica: &mut Replica) {
+    replica.pass_ms(AHEAD_MS);
+    let lengths_ms = [(replica.now.get(), AHEAD_MS)].into();
+    assert_eq!(replica.propose(&Command::RecordPauses(RecordPauses { lengths_ms })), Answer::ConfigSet(true));
+}
+
+#[test]
+fn a_rewind_undoes_a_recorded_pause() {
+    let mut replica = Replica::in_memory();
+    jump(&mut replica);
+    let jumped = replica.now;
+    assert_eq!(replica.state.pauses(jumped).recent_ms(), AHEAD_MS);
+    rewind(&mut replica, AHEAD_MS);
+    assert_eq!(replica.state.pauses(jumped).recent_ms(), 0);
+}

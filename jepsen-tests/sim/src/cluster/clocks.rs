@@ -57,6 +57,7 @@ async fn compare(cluster: Arc<Cluster>, index: usize, agreement: Arc<Agreement>)
                 agreement.hear(id(peer), of_peer.profile(), ROUND_TRIP);
             }
         }
+        agreement.note_all_asked();
         agreement.decide(voters.clone(), &Vec::from_iter((0..NODES).map(id)));
         if let Some(record) = agreement.record() {
             agreement.note_saved(&record);

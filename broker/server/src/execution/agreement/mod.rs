@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ledgermq_common::clock::{Clock, UnixMillis};
+use ledgermq_common::pauses::{PauseLengths, Pauses};
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_common::{GroupId, NodeId};
 use parking_lot::Mutex;
@@ -37,12 +38,13 @@ use tokio::sync::watch;
 use self::clocks::Reading;
 pub use self::clocks::{OFFSET_MS_MAX, Verdict};
 pub use self::limits::{Limit, SharedSettings};
-pub use self::pauses::{ClockRecord, Pauses};
+pub use self::pauses::ClockRecord;
 
 /// A step of all clocks may be a mistake of their common time server, which this gives time to undo.
 pub const STEP_PATIENCE: Duration = Duration::from_secs(30);
 /// How long a peer's clock counts after its last response.
 const READING_LIFETIME: Duration = Duration::from_secs(10);
+const OUTVOTING_NODES_MIN: usize = 3;
 
 /// What a node tells its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,8 +58,7 @@ pub struct Profile {
     pub is_continuous: bool,
     /// Since the process started.
     pub running: Duration,
-    /// The length of each pause, by its end.
-    pub pauses_ms: BTreeMap<u64, u64>,
+    pub pauses_ms: PauseLengths,
     /// `None` for a release that does not tell them.
     pub settings: Option<SharedSettings>,
 }
@@ -100,6 +101,9 @@ struct Inner {
     voters: BTreeMap<GroupId, Vec<NodeId>>,
     peers: BTreeMap<NodeId, Heard>,
     allowed: BTreeMap<GroupId, limits::Allowed>,
+    /// By all nodes, which count where this one shares no group with another.
+    allowed_by_nodes: limits::Allowed,
+    has_asked_all: bool,
     timeline: pauses::Timeline,
     /// Since when, by elapsed time, a majority has had another time than this node.
     differs_since: Option<Duration>,
@@ -142,6 +146,8 @@ impl Agreement {
             voters: BTreeMap::new(),
             peers: BTreeMap::new(),
             allowed: BTreeMap::new(),
+            allowed_by_nodes: BTreeMap::new(),
+            has_asked_all: false,
             saved_at: record.as_ref().map(ClockRecord::last_seen),
             timeline: pauses::Timeline::new(clock.now(), record),
             differs_since: None,
@@ -193,9 +199,20 @@ impl Agreement {
         inner.peers.retain(|peer, _| nodes.contains(peer));
         let allowed = voters.iter().map(|(group, voters)| (*group, self.allowed_by(&inner.peers, voters)));
         (inner.allowed, inner.voters) = (allowed.collect(), voters);
+        inner.allowed_by_nodes =
+            if self.votes_alone(inner) { self.allowed_by(&inner.peers, nodes) } else { BTreeMap::new() };
         let mut standing = self.standing();
-        self.decide_time(inner, &mut standing);
+        self.decide_time(inner, &mut standing, nodes);
         self.publish(standing);
+    }
+
+    /// Each peer has responded once, or has had the time to.
+    pub fn note_all_asked(&self) {
+        self.inner.lock().has_asked_all = true;
+    }
+
+    fn votes_alone(&self, inner: &Inner) -> bool {
+        inner.voters.values().flatten().all(|voter| *voter == self.node)
     }
 
     /// For a leader that still has no readings: continues from the last time that it knows of.
@@ -221,10 +238,14 @@ impl Agreement {
         self.standing.send_if_modified(|known| std::mem::replace(known, standing) != standing);
     }
 
-    fn decide_time(&self, inner: &mut Inner, standing: &mut Standing) {
-        let (system, elapsed) = (self.clock.source().system(), self.clock.source().elapsed());
+    fn judge_clock(
+        &self,
+        inner: &Inner,
+        nodes: &[NodeId],
+        (system, elapsed): (UnixMillis, Duration),
+    ) -> (Verdict, Option<UnixMillis>) {
         let own = Reading { time: system, uncertainty_ms: 0 };
-        let electorates = inner.voters.values().map(|voters| {
+        let readings_of = |voters: &[NodeId]| {
             let others =
                 voters.iter().filter(|voter| **voter != self.node).map(|voter| inner.peers.get(voter));
             // A release that does not tell its time abstains.
@@ -233,9 +254,28 @@ impl Agreement {
                 let time = heard?.advanced(heard?.profile.system, elapsed)?;
                 Some(Reading { time, uncertainty_ms: millis(heard?.uncertainty) })
             }))
-        });
+        };
         let last_seen = inner.timeline.last_seen().unwrap_or_default();
-        let (verdict, time) = clocks::judge(own, &Vec::from_iter(electorates), last_seen);
+        if !self.votes_alone(inner) || nodes.len() < OUTVOTING_NODES_MIN {
+            let electorates = inner.voters.values().map(|voters| readings_of(voters));
+            return clocks::judge(own, &Vec::from_iter(electorates), last_seen);
+        }
+        // The other nodes can outvote this one, but its groups must not depend on them.
+        match clocks::judge(own, &[readings_of(nodes)], last_seen) {
+            decided @ (Verdict::Agreed | Verdict::Outvoted, _) => decided,
+            _ if !inner.has_asked_all => (Verdict::Unheard, None),
+            _ if matches!(self.standing().verdict, Verdict::Outvoted | Verdict::Disputed)
+                && system.get().abs_diff(self.clock.now().get()) > OFFSET_MS_MAX =>
+            {
+                (Verdict::Disputed, None)
+            }
+            _ => (Verdict::Agreed, Some(system)),
+        }
+    }
+
+    fn decide_time(&self, inner: &mut Inner, standing: &mut Standing, nodes: &[NodeId]) {
+        let (system, elapsed) = (self.clock.source().system(), self.clock.source().elapsed());
+        let (verdict, time) = self.judge_clock(inner, nodes, (system, elapsed));
         let majority = time.filter(|_| verdict != Verdict::Disputed);
         if verdict != Verdict::Unheard || standing.confidence != Confidence::Assumed {
             standing.verdict = verdict;
@@ -318,12 +358,13 @@ impl Agreement {
         self.inner.lock().allowed.get(&group)?.get(&limit).copied()
     }
 
-    /// The same for all hosted groups together.
+    /// The same for all hosted groups together, or for all nodes if this one shares no group with another.
     pub fn allowed_everywhere(&self, limit: Limit) -> Option<u64> {
         let inner = self.inner.lock();
         inner
             .allowed
             .values()
+            .chain([&inner.allowed_by_nodes])
             .filter_map(|of| of.get(&limit).copied())
             .max_by_key(|value| limits::rank(*value))
     }
@@ -369,7 +410,7 @@ impl Agreement {
 
     /// What to keep for the next run. `None` while the time is unknown.
     pub fn record(&self) -> Option<ClockRecord> {
-        self.knows_time().then(|| self.pauses().into_record())
+        self.knows_time().then(|| ClockRecord::of(&self.pauses()))
     }
 }
 

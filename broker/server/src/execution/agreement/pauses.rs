@@ -1,28 +1,8 @@
-//! Pauses: time that no node saw pass, because the cluster was stopped or its clocks stepped forward.
-//!
-//! A node cannot tell a long stop from clocks that are ahead. It takes the time as it is, but a pause does not count
-//! towards the age of data, so nothing expires because of it.
-
-use std::collections::BTreeMap;
+//! Finds the [`Pauses`] of one node, and keeps them from one run to the next.
 
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::pauses::{PAUSE_MS_MIN, Pause, PauseLengths, Pauses, total_ms};
 use serde::{Deserialize, Serialize};
-
-/// A shorter pause counts like any other time.
-const PAUSE_MS_MIN: u64 = 60 * 60 * 1_000;
-/// For how long after its end a pause is reported.
-const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
-const PAUSES_MAX: usize = 64;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Pause {
-    end_ms: UnixMillis,
-    length_ms: u64,
-}
-
-fn total_ms(pauses: &[Pause]) -> u64 {
-    pauses.iter().fold(0, |sum, pause| sum.saturating_add(pause.length_ms))
-}
 
 /// What a node keeps from one run to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +12,10 @@ pub struct ClockRecord {
 }
 
 impl ClockRecord {
+    pub(super) fn of(pauses: &Pauses) -> Self {
+        Self { last_seen_ms: pauses.now(), pauses: pauses.all().to_vec() }
+    }
+
     pub(super) fn last_seen(&self) -> UnixMillis {
         self.last_seen_ms
     }
@@ -43,44 +27,6 @@ impl ClockRecord {
     #[must_use]
     pub fn without_pauses(&self) -> Self {
         Self { last_seen_ms: self.last_seen_ms, pauses: Vec::new() }
-    }
-}
-
-/// The pauses up to one moment, oldest first.
-#[derive(Debug, Clone)]
-pub struct Pauses {
-    now: UnixMillis,
-    pauses: Vec<Pause>,
-}
-
-impl Pauses {
-    pub fn none(now: UnixMillis) -> Self {
-        Self { now, pauses: Vec::new() }
-    }
-
-    /// The time of data that has this age.
-    pub fn cutoff(&self, age_ms: u64) -> UnixMillis {
-        let skip = |cutoff: u64, pause: &Pause| match cutoff < pause.end_ms.get() {
-            true => cutoff.saturating_sub(pause.length_ms),
-            false => cutoff,
-        };
-        UnixMillis(self.pauses.iter().rev().fold(self.now.get().saturating_sub(age_ms), skip))
-    }
-
-    /// The length of the pauses that ended within the last day.
-    pub fn recent_ms(&self) -> u64 {
-        let recent =
-            self.pauses.iter().filter(|pause| self.now.saturating_ms_since(pause.end_ms) < RECENT_MS);
-        recent.fold(0, |sum, pause| sum.saturating_add(pause.length_ms))
-    }
-
-    /// The length of each pause, by its end.
-    pub(super) fn lengths_ms(&self) -> BTreeMap<u64, u64> {
-        self.pauses.iter().map(|pause| (pause.end_ms.get(), pause.length_ms)).collect()
-    }
-
-    pub(super) fn into_record(self) -> ClockRecord {
-        ClockRecord { last_seen_ms: self.now, pauses: self.pauses }
     }
 }
 
@@ -130,13 +76,11 @@ impl Timeline {
     }
 
     /// Otherwise a node that was stopped or has an empty disk would delete what the others keep.
-    pub(super) fn inherit(&mut self, lengths_ms: &BTreeMap<u64, u64>) {
+    pub(super) fn inherit(&mut self, lengths_ms: &PauseLengths) {
         let known_until = self.last_seen.filter(|_| self.has_record).unwrap_or_default();
         // The nodes of a cluster do not start at the same moment.
         let missed = known_until.saturating_add_ms(1)..self.started.saturating_add_ms(PAUSE_MS_MIN);
-        let all = lengths_ms
-            .iter()
-            .map(|(end_ms, length_ms)| Pause { end_ms: UnixMillis(*end_ms), length_ms: *length_ms });
+        let all = Pause::all_of(lengths_ms);
         let is_known = |pause: &Pause| {
             self.pauses.iter().any(|own| own.end_ms.get().abs_diff(pause.end_ms.get()) < PAUSE_MS_MIN)
         };
@@ -156,7 +100,7 @@ impl Timeline {
             self.started = UnixMillis(to.get().saturating_sub(from.saturating_ms_since(self.started)));
             return;
         }
-        self.pauses = self.pauses(from.min(to)).pauses;
+        self.pauses = self.pauses(from.min(to)).all().to_vec();
         (self.is_start_witnessed, self.inherited) = (true, None);
         let length_ms = to.saturating_ms_since(from);
         self.pauses.extend((length_ms >= PAUSE_MS_MIN).then_some(Pause { end_ms: to, length_ms }));
@@ -169,17 +113,6 @@ impl Timeline {
         // Both describe the time since the last run.
         let (own, inherited) = (before_start.as_slice(), self.inherited.as_deref().unwrap_or_default());
         let before_start = if total_ms(inherited) > total_ms(own) { inherited } else { own };
-        // A clock that has been set back undoes the part of a pause that is now in the future.
-        let until_now = |pause: Pause| Pause {
-            end_ms: pause.end_ms.min(now),
-            length_ms: pause.length_ms.saturating_sub(pause.end_ms.saturating_ms_since(now)),
-        };
-        let all = self.pauses.iter().chain(before_start).copied().map(until_now);
-        let mut pauses = Vec::from_iter(all.filter(|pause| pause.length_ms >= PAUSE_MS_MIN));
-        while pauses.len() > PAUSES_MAX {
-            let oldest = pauses.remove(0);
-            pauses[0].length_ms = pauses[0].length_ms.saturating_add(oldest.length_ms);
-        }
-        Pauses { now, pauses }
+        Pauses::new(now, self.pauses.iter().chain(before_start).copied())
     }
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::features;
+use ledgermq_common::pauses::{PAUSE_MS_MIN, Pauses, total_ms};
 use ledgermq_edge::request::{Code, NotExecuted, Refused};
-use ledgermq_state::{Answer, Command, RewindTime};
+use ledgermq_state::{Answer, Command, RecordPauses, RewindTime};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Confidence, Limit, OFFSET_MS_MAX, Pauses, Verdict};
+use super::{Confidence, Limit, OFFSET_MS_MAX, Verdict};
 use crate::execution::hosted_group::{Ended, HostedGroup, unexpected};
 use crate::execution::retention::RetentionSettings;
 
@@ -78,7 +79,24 @@ impl HostedGroup {
     pub fn pauses(&self) -> Pauses {
         let now = self.now();
         let agreement = self.agreement.as_ref().filter(|agreement| agreement.knows_time());
-        agreement.map_or_else(|| Pauses::none(now), |agreement| agreement.pauses())
+        let own = agreement.map_or_else(|| Pauses::new(now, []), |agreement| agreement.pauses());
+        Pauses::new(own.now(), [own.all(), self.state.pauses(own.now()).all()].concat())
+    }
+
+    /// Adds this node's pauses to those of the log. Call it before a command or a plan that uses the latter.
+    pub(in crate::execution) async fn record_pauses(&self) -> Result<(), Ended> {
+        let pauses = self.pauses();
+        let recorded_ms = total_ms(self.state.pauses(pauses.now()).all());
+        if total_ms(pauses.all()).saturating_sub(recorded_ms) < PAUSE_MS_MIN
+            || self.state.feature_level() < features::RECORDED_PAUSES
+        {
+            return Ok(());
+        }
+        let command = Command::RecordPauses(RecordPauses { lengths_ms: pauses.lengths_ms() });
+        match self.propose_on_full_disk(command.encode(pauses.now())).await? {
+            Answer::ConfigSet(_) => Ok(()),
+            other => Err(unexpected("RecordPauses", &other)),
+        }
     }
 
     /// For what apply expires by the log time alone: that waits while a pause is recent.
@@ -161,11 +179,13 @@ pub(in crate::execution) async fn keep_time(group: Weak<HostedGroup>) {
         }
         let is_overdue =
             has_lasted(&mut ahead_since, hosted.log_time_lead_ms().is_some(), DOUBTFUL_REWIND_PATIENCE);
-        if leads && standing.verdict == Verdict::Outvoted {
+        if leads && standing.verdict == Verdict::Outvoted && hosted.group.status().voters.len() > 1 {
             let outcome = hosted.transfer_avoiding(&agreement.outvoted(), HAND_OVER_TIME).await;
             tracing::warn!(group = %hosted.name, ?outcome, "transferring leadership, because this node's clock is wrong");
         } else if leads && let Err(ended) = hosted.rewind_time(is_overdue).await {
             tracing::debug!(group = %hosted.name, ?ended, "failed to set the log time back; will retry");
+        } else if leads && let Err(ended) = hosted.record_pauses().await {
+            tracing::debug!(group = %hosted.name, ?ended, "failed to record a jump of the time; will retry");
         }
         drop(hosted);
         tokio::select! {

@@ -1,7 +1,6 @@
 //! Unconsumed messages that have less than a fifth of their retention time left.
 
 use ledgermq_admin::codes::Problem;
-use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::length_of;
 use ledgermq_proto::admin::Finding;
 use ledgermq_state::{QueueLag, TopicId};
@@ -18,7 +17,7 @@ pub fn finding(hosted: &HostedGroup, topic: TopicId, queues: &[QueueLag]) -> Opt
         return None;
     }
     let within_ms = retention_ms.div_ceil(PARTS_OF_RETENTION);
-    let stored_before = UnixMillis(hosted.now().get().saturating_sub(retention_ms - within_ms));
+    let stored_before = hosted.pauses().cutoff(retention_ms - within_ms);
     let expiring = |lag: &QueueLag| {
         // One look at the index settles it for a queue whose consumers keep up.
         state.stored_at(topic, lag.queue, lag.first_open.get()).filter(|oldest| *oldest < stored_before)?;

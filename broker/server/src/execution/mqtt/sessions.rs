@@ -53,6 +53,7 @@ pub async fn connect(
         slow_down_repeats(hosted, &old, &head).await;
         hosted.devices.nodes.hand_over(hosted, &old).await;
     }
+    hosted.record_pauses().await?;
     for _ in 0..CONNECT_ATTEMPTS_MAX {
         if context.remaining().is_zero() {
             return Err(NotExecuted::DeadlinePassed.into());

@@ -263,7 +263,8 @@ impl Applied {
                 DeviceAnswer::Fenced
             };
         }
-        let has_ended = old.ends_at(now).is_some_and(|end| end <= now);
+        let paused_ms = self.pauses(now).within_ms(u64::from(old.expiry_s) * 1000);
+        let has_ended = old.ends_at(now).is_some_and(|end| end.saturating_add_ms(paused_ms) <= now);
         if head.checks_user && !old.admits(&session.user) && (old.is_connected || !has_ended) {
             return DeviceAnswer::OfAnotherUser;
         }
