@@ -62,6 +62,6 @@ async fn a_node_whose_configuration_lacks_a_group_does_not_call_it_dead() -> Res
     bed.cluster.restart(Broker(1))?;
     let command = ["cluster", "remove-group", "group-2", "--dead", "--yes", "--lose-data"];
     let asked = bed.cluster.access_point(Broker(1))?;
-    eventually(async || refused(bed.admin_at(&asked, &command), "send the command to node 2")).await?;
+    eventually(async || refused(bed.admin_at(&asked, &command), "its configuration lacks the group")).await?;
     bed.passed().await
 }

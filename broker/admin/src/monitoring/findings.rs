@@ -283,7 +283,7 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::GroupMissing => (
             format!("Broker group {group} is a part of the cluster, but node {node} does not know it."),
             format!(
-                "Put it back into the configuration. If it is gone for good, run `ledgermq admin cluster remove-group \
+                "Put it back into the configuration. If it is gone for good, then run `ledgermq admin cluster remove-group \
                  {group} --dead`."
             ),
         ),

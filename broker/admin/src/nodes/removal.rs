@@ -12,8 +12,6 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::removal_step::Kind;
 use tokio::time::{Instant, timeout_at};
 
-use crate::codes::Problem;
-use crate::node::{PeerHealth, PeerReply};
 use crate::{Cluster, Error, Result};
 
 /// Longer than an election.
@@ -77,14 +75,15 @@ pub(crate) async fn drop_dead(
                 "broker group {name} has a leader; remove it without --dead, which loses nothing"
             )));
         }
-    } else if let Some(node) = peer_with(cluster, name).await? {
-        return Err(Error::failed_precondition(format!(
-            "this node cannot tell whether broker group {name} is dead, because its configuration lacks the group; \
-             send the command to node {node}, which has it"
-        )));
     }
     let mut topics = metadata.topics_of_group(context, record.id).await?;
     let topic_count = topics.len() as u64;
+    if topic_count > 0 && cluster.group(name).is_err() {
+        return Err(Error::failed_precondition(format!(
+            "this node cannot tell whether broker group {name} is dead, because its configuration lacks the group; \
+             add the group and its nodes there, or send the command to a node that has them"
+        )));
+    }
     topics.truncate(TOPICS_LISTED_MAX);
     if !request.dry_run {
         if topic_count > 0 && !request.lose_data {
@@ -102,19 +101,6 @@ pub(crate) async fn drop_dead(
         {}
     }
     Ok(wire::DroppedGroup { is_dropped: !request.dry_run, topics, topic_count })
-}
-
-/// Another node that does not report the group as missing from its configuration.
-async fn peer_with(cluster: &Cluster, name: &str) -> Result<Option<u64>> {
-    let missing = Problem::GroupMissing.finding().code;
-    let has_group = |(_, reply): &(u64, PeerReply<PeerHealth>)| match reply {
-        PeerReply::Responded(health) => {
-            !health.report.findings.iter().any(|finding| finding.code == missing && finding.group == name)
-        }
-        PeerReply::OlderRelease => true,
-        PeerReply::Unreachable => false,
-    };
-    Ok(cluster.node()?.peer_health().await.into_iter().find(has_group).map(|(node, _)| node))
 }
 
 /// `None` if it has been removed.
