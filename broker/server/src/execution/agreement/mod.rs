@@ -260,10 +260,14 @@ impl Agreement {
             let electorates = inner.voters.values().map(|voters| readings_of(voters));
             return clocks::judge(own, &Vec::from_iter(electorates), last_seen);
         }
+        // Without a record, only the replay of a log shows when the node last ran.
+        let may_follow_jump = !self.knows_time()
+            && (inner.timeline.last_seen().is_none()
+                || inner.timeline.pauses(self.clock.now()).recent_ms() > 0);
         // The other nodes can outvote this one, but its groups must not depend on them.
         match clocks::judge(own, &[readings_of(nodes)], last_seen) {
             decided @ (Verdict::Agreed | Verdict::Outvoted, _) => decided,
-            _ if !inner.has_asked_all => (Verdict::Unheard, None),
+            _ if !inner.has_asked_all || may_follow_jump => (Verdict::Unheard, None),
             _ if matches!(self.standing().verdict, Verdict::Outvoted | Verdict::Disputed)
                 && system.get().abs_diff(self.clock.now().get()) > OFFSET_MS_MAX =>
             {

@@ -227,12 +227,13 @@ fn the_only_voter_of_a_group_is_outvoted_by_the_other_nodes_and_does_not_need_th
     let decide = |cluster: &Cluster| cluster.at(0).decide([(GROUP, vec![NodeId(0)])].into(), &ids);
     cluster.start(0, DAY_MS, 100);
     decide(&cluster);
-    assert!(!cluster.at(0).knows_time());
+    cluster.at(0).note_all_asked();
+    decide(&cluster);
+    assert!(!cluster.at(0).knows_time(), "the others may start a moment later");
     (1..3).for_each(|peer| cluster.at(0).hear(ids[peer], cluster.at(peer).profile(), Duration::ZERO));
     decide(&cluster);
     assert_eq!((cluster.at(0).standing().verdict, cluster.error_ms(0)), (Verdict::Outvoted, 0));
 
-    cluster.at(0).note_all_asked();
     for _ in 0..3 {
         *cluster.elapsed.lock() += STEP_PATIENCE;
         decide(&cluster);
