@@ -10,6 +10,7 @@ use crate::{Result, Store};
 
 /// A log keeps the next segment ready, and a restore adds entries of its own.
 const SPARE_SEGMENTS: u64 = 2;
+const CLOCK_ERROR_MS_MIN: u64 = 60_000;
 
 /// The end of the log at a time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +66,14 @@ impl GroupBackup {
 
     pub fn series(&self) -> &str {
         &self.series
+    }
+
+    /// Whether it is one of several histories in its series.
+    pub fn is_branch(&self) -> bool {
+        self.store
+            .chosen_series
+            .iter()
+            .any(|name| name.split_once('@').is_some_and(|(it, _)| it == self.series))
     }
 
     /// Differs between two sources unless they have the same start, and so the same log.
@@ -150,6 +159,19 @@ impl GroupBackup {
     pub fn last_uploaded_within(&self, period: std::ops::RangeInclusive<u64>) -> Option<u64> {
         let mut stored = self.log.iter().filter(|log| log.file.seal.is_ok());
         stored.rfind(|log| period.contains(&log.taken_ms)).map(|log| log.last_index)
+    }
+
+    /// Whether a clock that was ahead dated the uploads at that time, as their later return to earlier times shows.
+    pub fn was_clock_ahead_at(&self, at_ms: u64) -> bool {
+        let stored = self.log.iter().filter(|log| log.file.seal.is_ok());
+        let times = Vec::from_iter(stored.map(|log| log.taken_ms));
+        (1..times.len()).any(|corrected| {
+            let error_ms = times[corrected - 1].saturating_sub(times[corrected]);
+            let is_jump = |pair: &&[u64]| pair[1].saturating_sub(pair[0]) >= error_ms;
+            error_ms >= CLOCK_ERROR_MS_MIN
+                && at_ms < times[corrected]
+                && times[..corrected].windows(2).rfind(is_jump).is_none_or(|pair| pair[0] < at_ms)
+        })
     }
 
     /// The log from this entry on.

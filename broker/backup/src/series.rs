@@ -233,6 +233,13 @@ impl Series {
         self.head = Head { name: name.to_owned(), groups, term, ..self.head.clone() };
     }
 
+    /// Whether another writer has moved the head beyond [`Self::last`].
+    pub async fn is_overtaken(&self) -> Result<bool> {
+        let mut stored = self.clone();
+        stored.read_head().await?;
+        Ok(stored.head.last.map(|(index, _)| index) > self.head.last.map(|(index, _)| index))
+    }
+
     async fn read_head(&mut self) -> Result<()> {
         self.head =
             json_file::read(&self.store, &self.key(HEAD)).await?.map(|(_, head)| head).unwrap_or_default();

@@ -86,12 +86,12 @@ impl Store {
         Self { waiting: Some(Arc::default()), chosen_series: series.into(), ..self }
     }
 
-    /// Whether a read has waited for a throttling bucket since the last call.
     /// The series that were chosen, without the history that a name may add after `@`.
     pub(crate) fn chosen_folders(&self) -> impl Iterator<Item = &str> {
         self.chosen_series.iter().filter_map(|name| name.split('@').next())
     }
 
+    /// Whether a read has waited for a throttling bucket since the last call.
     pub fn was_throttled(&self) -> bool {
         self.waiting.as_ref().is_some_and(|waiting| waiting.swap(0, Ordering::Relaxed) > 0)
     }

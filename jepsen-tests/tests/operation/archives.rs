@@ -354,11 +354,10 @@ async fn a_started_copy_of_a_disk_does_not_displace_the_original() -> Result<()>
     }
     archived(&drill, archive).await?;
 
+    // The original stays idle. The copy writes the head last, and the original restarts.
     bed.cluster.resume(Broker(1))?;
-    sent.extend(send(&mut bed, "during").await?);
     finds(&bed, "archive_failing", "another history of this broker group").await?;
-    has_object(archive, "<during 19>").await?;
-    // The copy writes the head last, and the original restarts.
+    eventually(async || refused(restore(&bed, archive, &["--check"]), "has several histories")).await?;
     bed.cluster.kill(Broker(1))?;
     send(&mut drill, "last").await?;
     has_object(archive, "<last 19>").await?;

@@ -140,7 +140,7 @@ impl Survey {
         Err(store.error(
             &folder,
             format!(
-                "has several histories, as when a copy of a disk is started with the same archive.url. Choose one with {}",
+                "has several histories, as when a copy of a disk is started with the same archive.url. Choose the same one for all broker groups, here with {}",
                 Vec::from_iter(branches.iter().map(describe)).join(" or ")
             ),
         ))

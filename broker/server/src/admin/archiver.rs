@@ -35,6 +35,7 @@ use ledgermq_state::Command;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use super::at_leader;
 use super::backup::LogCopy;
 use crate::execution::HostedGroup;
 use crate::process::Node;
@@ -62,6 +63,8 @@ struct Archiver<'a> {
     is_superseded: AtomicBool,
     /// A base can be restored only to a cut after it, and an idle cluster takes none by itself.
     needs_cut: AtomicBool,
+    /// Another history may be writing to the series.
+    needs_check: AtomicBool,
 }
 
 /// Runs until it is aborted.
@@ -78,6 +81,7 @@ pub async fn keep_archive(node: Arc<Node>, hosted: Arc<HostedGroup>, edge: Edge)
         is_foreign: AtomicBool::new(false),
         is_superseded: AtomicBool::new(false),
         needs_cut: AtomicBool::new(false),
+        needs_check: AtomicBool::new(false),
     };
     let mut leadership = hosted.raft_leadership();
     loop {
@@ -142,7 +146,16 @@ impl Archiver<'_> {
             let is_complete = series.as_ref().and_then(Series::last).map(|last| last.index) == applied;
             // An idle group renews its head, which shows the other groups that it is complete up to now.
             let is_idle = is_complete && Instant::now() < refresh_at;
-            if !self.is_in_service() || !self.node.agreement().knows_time() || is_idle {
+            if !self.is_in_service() || !self.node.agreement().knows_time() {
+                continue;
+            }
+            if let Some(series) = series.as_ref().filter(|_| is_complete)
+                && let Err(error) = self.branch_off_if_overtaken(series).await
+            {
+                // The next upload reports it.
+                tracing::debug!(group = %self.hosted.name(), %error, "failed to check the head of the archive");
+            }
+            if is_idle {
                 continue;
             }
             let uploaded = self.upload(&mut series).await;
@@ -150,6 +163,15 @@ impl Archiver<'_> {
                 Instant::now() + if uploaded.is_ok() { self.check_interval() } else { Duration::ZERO };
             self.report(uploaded, |status| &mut status.error);
         }
+    }
+
+    /// An idle history needs an entry of its own, or it would look like the past of a copy that writes to its series.
+    async fn branch_off_if_overtaken(&self, series: &Series) -> Result {
+        if self.current.lock().is_some() && series.is_overtaken().await? {
+            self.hosted.propose_nothing().await.map_err(at_leader::not_done)?;
+            self.needs_check.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     async fn upload(&self, series: &mut Option<Series>) -> Result {
@@ -261,7 +283,8 @@ impl Archiver<'_> {
             let is_held = self.is_in_service() && !self.is_foreign.load(Ordering::Relaxed);
             *self.hosted.log_held_from.lock() = is_held.then_some(end);
             let lag_ms = if self.is_in_service() { Some(self.lag_ms().await) } else { None };
-            self.update(|status| status.lag_ms = lag_ms);
+            // The archive of another history has none of these entries, whatever its indexes are.
+            self.update(|status| status.lag_ms = lag_ms.filter(|lag_ms| is_held || *lag_ms > 0));
             sleep(TICK.min(self.interval())).await;
         }
     }

@@ -142,6 +142,15 @@ async fn look_once(
     Ok(())
 }
 
+impl HostedGroup {
+    /// Appends an entry that changes nothing, at any feature level.
+    pub(crate) async fn propose_nothing(&self) -> Result<(), Ended> {
+        let command = Command::ReleaseLog(ReleaseLog { below: PhysicalOffset(0) });
+        self.propose_on_full_disk(command.encode(self.now())).await?;
+        Ok(())
+    }
+}
+
 async fn expire(hosted: &HostedGroup, plans: Vec<ExpireMessages>) -> Result<(), Ended> {
     for plan in plans {
         let topic = plan.topic;

@@ -52,7 +52,8 @@ impl Archiver<'_> {
                 progress = Progress { series: Some(series.clone()), ..Progress::default() };
             }
             // Set again by the check, so that a failure is retried only when it is due.
-            let is_urgent = progress.base_segment.take_if(|segment| self.outgrows_disk(*segment)).is_some();
+            let is_urgent = progress.base_segment.take_if(|segment| self.outgrows_disk(*segment)).is_some()
+                | self.needs_check.swap(false, Ordering::Relaxed);
             if Instant::now() < due && !is_urgent {
                 continue;
             }
@@ -107,6 +108,8 @@ impl Archiver<'_> {
         let mut survey = series.survey().await?;
         for last in survey.last_entries() {
             if self.is_of_other_history(last).await? {
+                // A deposed leader lacks the entries of its successor.
+                at_leader::confirm_leadership(self.hosted).await?;
                 return Err(format!(
                     "another history of this broker group has written to {series}, as a started copy of a disk does, \
                      so a restore needs --series; stop the copy, and set archive.url to a new place"

@@ -144,14 +144,16 @@ impl<'a> Copy<'a> {
                 break;
             }
         }
-        if let Some(at) = self.seen.cursor.ends_at_wrong_clock() {
-            ledgermq_common::output::note(format!(
-                "warning: {} is restored only up to {}. A clock that was ahead dated the next entries, so some may \
-                 precede --until; a time after the correction of that clock restores them",
-                saved.name(),
-                ledgermq_common::times::date_of(at)
-            ));
+        if saved.is_branch()
+            && limit.cut.as_ref().is_some_and(|cut| cut.ends.contains_key(&saved.id()))
+            && !limit.ends_at(saved, self.end().index)
+        {
+            return Err(RestoreError::Refused(format!(
+                "{} does not reach the cut of the home group; --series must name the same history for both",
+                saved.name()
+            )));
         }
+        self.seen.cursor.doubt(target).into_iter().for_each(ledgermq_common::output::note);
         Ok(())
     }
 

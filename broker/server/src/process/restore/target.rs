@@ -147,9 +147,17 @@ impl<'a> Cursor<'a> {
         Self { saved, limit, stamps: Stamps::default(), end: LogEnd::default() }
     }
 
-    /// The time of the end, if the entry after it has a stamp that cannot be compared with the target.
-    pub fn ends_at_wrong_clock(&self) -> Option<UnixMillis> {
-        self.stamps.is_in_doubt(self.saved).then_some(self.end.at)
+    /// At the end: a warning if the entries after it have stamps that cannot be compared with the target.
+    pub fn doubt(&self, target: Target) -> Option<String> {
+        let (saved, until) = (self.saved, target.until?);
+        (saved.was_clock_ahead_at(until.get()) || self.stamps.is_in_doubt(saved)).then(|| {
+            format!(
+                "warning: {} is restored only up to {}. A clock that was ahead dated the next entries, so some may \
+                 precede --until; a time after the correction of that clock restores them",
+                saved.name(),
+                date_of(self.end.at)
+            )
+        })
     }
 
     /// Moves to `entry`, unless the restore ends before it.
@@ -493,6 +501,24 @@ mod tests {
         );
         archive(&mut other, 2, &[work(1_005)]).await;
         assert_eq!(chosen(None).unwrap(), Some(2_000));
+    }
+
+    #[tokio::test]
+    async fn a_time_at_which_the_clock_was_ahead_gets_a_warning() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::directory(directory.path());
+        series::claim(&store, "bank", Layout::Archive).await.unwrap();
+        let work =
+            |at_s| (at_s, Command::ReleaseLog(ledgermq_state::ReleaseLog { below: Default::default() }));
+        // From 1,000 s to 1,500 s, the clock is 300 s ahead.
+        let times_s = [100, 990, 1_300, 1_500, 1_700, 1_790, 1_500, 1_900];
+        archive(&mut Series::new(&store, 1, 1, Owner::default()), 1, &times_s.map(work)).await;
+        let (saved, limit) = (Backup::open(&store).unwrap().groups.remove(0), Limit::default());
+        let warns = |until_s: u64| {
+            let target = Target { until: Some(UnixMillis(until_s * 1000)), ignores_cuts: false };
+            Cursor::new(&saved, &limit).doubt(target).is_some()
+        };
+        assert_eq!([500, 1_100, 1_400, 1_600].map(warns), [false, true, true, false]);
     }
 
     /// Group 2 is copied up to entry 7, grows to entry 9, and is removed.
