@@ -1,4 +1,4 @@
-# Adds a continuous archive to the three brokers (docs/archive.md):
+# Adds a continuous archive to the three brokers (docs/operate/archive.md):
 #
 #   docker volume create ledgermq-archive
 #   docker compose -f docker-compose.yml -f docker-compose.archive.yml up

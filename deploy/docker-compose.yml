@@ -7,7 +7,7 @@
 # Between containers:   broker-1:8081;broker-2:8081;broker-3:8081, or nameserver:9876
 # Routes contain the address that the client connected to, so both work at the same time.
 # Console and HTTP API: http://127.0.0.1:8080 (or 8180, 8280), and http://broker-1:8080 between containers
-# Kafka clients:        127.0.0.1:9092,127.0.0.1:9192,127.0.0.1:9292 from the host; for containers see docs/kafka.md
+# Kafka clients:        127.0.0.1:9092,127.0.0.1:9192,127.0.0.1:9292 from the host; for containers see docs/reference/kafka.md
 # MQTT clients:         127.0.0.1:1883 (or 1983, 2083), and broker-1:1883 between containers
 
 services:

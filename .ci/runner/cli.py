@@ -1,4 +1,4 @@
-"""Runs the gate: the tests that every change must pass. See docs/testing.md."""
+"""Runs the gate: the tests that every change must pass. See docs/internals/testing.md."""
 
 import argparse
 import os

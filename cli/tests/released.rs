@@ -80,10 +80,10 @@ fn every_configuration_key_of_df06a8f_keeps_its_default_variable_and_flag() {
     }
 }
 
-/// `docs/metrics.md` is generated from the table by which the processes write their metrics.
+/// `docs/reference/metrics.md` is generated from the table by which the processes write their metrics.
 #[test]
 fn every_metric_of_df06a8f_keeps_its_type_and_labels() {
-    let manual = include_str!("../../docs/metrics.md");
+    let manual = include_str!("../../docs/reference/metrics.md");
     for line in include_str!("released/df06a8f/metrics.txt").lines() {
         let [name, kind, labels @ ..] = &Vec::from_iter(line.split(' '))[..] else { panic!("{line}") };
         let row = manual.lines().find_map(|row| row.strip_prefix(&format!("| `{name}` | {kind} | ")));

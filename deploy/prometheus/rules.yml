@@ -88,7 +88,7 @@ groups:
           severity: warning
         annotations:
           summary: "broker group {{ $labels.group }} has entries that are not archived after {{ $value | humanizeDuration }}"
-          description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/archive.md"
+          description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/operate/archive.md"
 
       - alert: LedgerMQClockWrong
         expr: ledgermq_clock_unconfirmed == 1
@@ -97,7 +97,7 @@ groups:
           severity: warning
         annotations:
           summary: "No majority agrees with the clock of {{ $labels.instance }}"
-          description: "Synchronize the clocks with NTP: docs/mistakes.md"
+          description: "Synchronize the clocks with NTP: docs/reference/mistakes.md"
 
       - alert: LedgerMQLogTimeAhead
         expr: max by (cluster, group) (ledgermq_log_time_ahead_seconds) > 0
@@ -106,7 +106,7 @@ groups:
           severity: warning
         annotations:
           summary: "The log time of broker group {{ $labels.group }} is ahead, so leases do not end"
-          description: "`ledgermq doctor` names the remedy: docs/mistakes.md"
+          description: "`ledgermq doctor` names the remedy: docs/reference/mistakes.md"
 
       - alert: LedgerMQTimeJumped
         expr: ledgermq_recent_pause_seconds > 0
@@ -115,7 +115,7 @@ groups:
           severity: warning
         annotations:
           summary: "The time of {{ $labels.instance }} has jumped ahead, after a long stop or by a wrong clock"
-          description: "Check the clock: docs/mistakes.md"
+          description: "Check the clock: docs/reference/mistakes.md"
 
       - alert: LedgerMQSettingsDiffer
         expr: ledgermq_settings_differing > 0
@@ -124,7 +124,7 @@ groups:
           severity: warning
         annotations:
           summary: "The configuration of {{ $labels.instance }} differs from that of most nodes"
-          description: "`ledgermq doctor` names the keys: docs/mistakes.md"
+          description: "`ledgermq doctor` names the keys: docs/reference/mistakes.md"
 
       - alert: LedgerMQArchiveFailing
         expr: ledgermq_archive_failing == 1
@@ -133,7 +133,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot use the archive of broker group {{ $labels.group }}"
-          description: "`ledgermq doctor` gives the reason: docs/archive.md"
+          description: "`ledgermq doctor` gives the reason: docs/operate/archive.md"
 
       - alert: LedgerMQArchiveGap
         expr: max by (cluster, group) (ledgermq_archive_gaps) > 0 unless max by (cluster, group) (ledgermq_archive_gaps offset 1h) > 0
@@ -141,7 +141,7 @@ groups:
           severity: warning
         annotations:
           summary: "some past times of broker group {{ $labels.group }} cannot be restored from the archive"
-          description: "The latest point is not affected. `ledgermq doctor` names the gap: docs/archive.md"
+          description: "The latest point is not affected. `ledgermq doctor` names the gap: docs/operate/archive.md"
 
       - alert: LedgerMQReplicaRolledBack
         expr: ledgermq_raft_rollbacks_total > 0 unless ledgermq_raft_rollbacks_total offset 15m == ledgermq_raft_rollbacks_total
@@ -175,7 +175,7 @@ groups:
           severity: warning
         annotations:
           summary: "consumer group {{ $labels.consumer_group }} has lost {{ $value }} unconsumed messages of topic {{ $labels.topic }}"
-          description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/on-call.md"
+          description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/operate/bad-messages.md"
 
       - alert: LedgerMQSizeLimitDeletesMessages
         expr: ledgermq_size_limit_deleted_messages > 0
@@ -183,7 +183,7 @@ groups:
           severity: warning
         annotations:
           summary: "the size limit of the log has deleted {{ $value }} retained messages of topic {{ $labels.topic }}"
-          description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/full-disk.md"
+          description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/operate/full-disk.md"
 
       - alert: LedgerMQMessagesHidden
         expr: ledgermq_hidden_messages > 0
@@ -192,7 +192,7 @@ groups:
           severity: warning
         annotations:
           summary: "the read queue count of topic {{ $labels.topic }} hides unconsumed messages in broker group {{ $labels.group }}"
-          description: "Raise it with `ledgermq admin topic configure --read-queues` before they expire: docs/topics.md"
+          description: "Raise it with `ledgermq admin topic configure --read-queues` before they expire: docs/reference/topics.md"
 
       - alert: LedgerMQWritePermWiped
         expr: ledgermq_write_perm_wiped == 1
@@ -209,7 +209,7 @@ groups:
           severity: warning
         annotations:
           summary: "node {{ $labels.node_id }} acknowledged offset commits without storing them"
-          description: "Expected for 10 s after a reset. If it continues, restart the consumer that the node's log names: docs/rocketmq-4.md"
+          description: "Expected for 10 s after a reset. If it continues, restart the consumer that the node's log names: docs/reference/rocketmq-4.md"
 
       - alert: LedgerMQMemberRemovalDeferred
         expr: increase(ledgermq_member_removals_deferred_total[5m]) > 0
@@ -217,7 +217,7 @@ groups:
           severity: warning
         annotations:
           summary: "node {{ $labels.node_id }} kept consumers that disconnected after an outage in their groups"
-          description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/rocketmq-4.md"
+          description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/reference/rocketmq-4.md"
 
       - alert: LedgerMQMqttSessionsNearLimit
         expr: ledgermq_mqtt_sessions_bytes / ledgermq_mqtt_sessions_limit_bytes > 0.9
@@ -225,7 +225,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the memory for MQTT sessions is in use"
-          description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/mqtt.md"
+          description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/reference/mqtt.md"
 
       - alert: LedgerMQMqttSessionGaps
         expr: increase(ledgermq_mqtt_session_gaps_total[15m]) > 0
@@ -233,7 +233,7 @@ groups:
           severity: warning
         annotations:
           summary: "retention overtook MQTT sessions on {{ $labels.instance }}"
-          description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/mqtt.md"
+          description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/reference/mqtt.md"
 
       - alert: LedgerMQMqttShareGaps
         expr: delta(ledgermq_expired_unread_messages{consumer_group=~"mqtt-.+"}[15m]) > 0
@@ -241,7 +241,7 @@ groups:
           severity: warning
         annotations:
           summary: "retention overtook the MQTT share {{ $labels.consumer_group }}"
-          description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/mqtt.md"
+          description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/reference/mqtt.md"
 
       - alert: LedgerMQMqttMessagesDropped
         expr: increase(ledgermq_mqtt_messages_dropped_total[15m]) > 0
@@ -249,7 +249,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} drops messages of MQTT clients"
-          description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/mqtt.md"
+          description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/reference/mqtt.md"
 
       - alert: LedgerMQMessagesUnreadable
         expr: increase(ledgermq_unreadable_messages_total[5m]) > 0
@@ -273,7 +273,7 @@ groups:
           severity: warning
         annotations:
           summary: "broker group {{ $labels.group }} rejected transaction commits or rollbacks: {{ $value }} {{ $labels.kind }}"
-          description: "Consumers may disagree with a producer's database. Run `ledgermq admin transaction conflicts`; see docs/transactions.md."
+          description: "Consumers may disagree with a producer's database. Run `ledgermq admin transaction conflicts`; see docs/build/transactions.md."
 
       - alert: LedgerMQTransactionConflictsUnlisted
         expr: increase(ledgermq_transaction_conflicts_unlisted_total[1h]) > 0
@@ -281,7 +281,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} rejected transaction commits or rollbacks and could not record the conflicts"
-          description: "The broker's log reports each transaction and the reason; see docs/transactions.md."
+          description: "The broker's log reports each transaction and the reason; see docs/build/transactions.md."
 
       - alert: LedgerMQApplyBehind
         expr: ledgermq_raft_commit_index - ledgermq_raft_applied_index > 10000
@@ -308,7 +308,7 @@ groups:
           severity: critical
         annotations:
           summary: "the disk of {{ $labels.instance }} is full: the log of {{ $labels.group }} has {{ $value | humanize1024 }}B of free space"
-          description: "This node accepts no messages. If a majority of the disks is full, sends are rejected; consumers are still served. See docs/full-disk.md."
+          description: "This node accepts no messages. If a majority of the disks is full, sends are rejected; consumers are still served. See docs/operate/full-disk.md."
 
       - alert: LedgerMQDiskNearlyFull
         expr: ledgermq_log_room_bytes / ledgermq_disk_size_bytes < 0.1
@@ -317,7 +317,7 @@ groups:
           severity: warning
         annotations:
           summary: "only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is still available to the log of {{ $labels.group }}"
-          description: "Enlarge the disk or reduce retention before sends are rejected. See docs/full-disk.md."
+          description: "Enlarge the disk or reduce retention before sends are rejected. See docs/operate/full-disk.md."
 
       - alert: LedgerMQConsumersBehind
         expr: sum by (cluster, consumer_group, topic) (rocketmq_consumer_ready_messages) > 100000
@@ -353,7 +353,7 @@ groups:
           severity: warning
         annotations:
           summary: "quota {{ $labels.rule }} has been rejecting sends for five minutes"
-          description: "`ledgermq admin quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/quotas.md"
+          description: "`ledgermq admin quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/reference/quotas.md"
 
       - alert: LedgerMQNameserverIncomplete
         expr: ledgermq_nameserver_cluster_known == 0
@@ -378,7 +378,7 @@ groups:
           severity: warning
         annotations:
           summary: "the peer certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "After it expires, new connections between this node and the others fail. Replace the certificate files; no restart is needed. See docs/security.md."
+          description: "After it expires, new connections between this node and the others fail. Replace the certificate files; no restart is needed. See docs/reference/security.md."
 
       - alert: LedgerMQNodeLeftDrained
         expr: ledgermq_draining == 1
@@ -405,4 +405,4 @@ groups:
           severity: critical
         annotations:
           summary: "TLS handshakes between {{ $labels.instance }} and another node fail: {{ $labels.reason }}"
-          description: "docs/security.md explains the reasons. The node's log identifies the other node."
+          description: "docs/reference/security.md explains the reasons. The node's log identifies the other node."

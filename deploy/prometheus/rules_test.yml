@@ -185,7 +185,7 @@ tests:
               instance: broker-1:8083
             exp_annotations:
               summary: "only 8% of the disk of broker-1:8083 is still available to the log of group-1"
-              description: "Enlarge the disk or reduce retention before sends are rejected. See docs/full-disk.md."
+              description: "Enlarge the disk or reduce retention before sends are rejected. See docs/operate/full-disk.md."
       - eval_time: 9m
         alertname: LedgerMQDiskFull
         exp_alerts:
@@ -195,7 +195,7 @@ tests:
               instance: broker-1:8083
             exp_annotations:
               summary: "the disk of broker-1:8083 is full: the log of group-1 has 32MiB of free space"
-              description: "This node accepts no messages. If a majority of the disks is full, sends are rejected; consumers are still served. See docs/full-disk.md."
+              description: "This node accepts no messages. If a majority of the disks is full, sends are rejected; consumers are still served. See docs/operate/full-disk.md."
 
   - name: a subscription that changes member by member is no alarm, members that go on to differ are
     interval: 30s
@@ -280,7 +280,7 @@ tests:
               instance: broker-1:8083
             exp_annotations:
               summary: "the peer certificate of broker-1:8083 expires in 13d 23h 59m 0s"
-              description: "After it expires, new connections between this node and the others fail. Replace the certificate files; no restart is needed. See docs/security.md."
+              description: "After it expires, new connections between this node and the others fail. Replace the certificate files; no restart is needed. See docs/reference/security.md."
 
   - name: the certificate of a client port alerts two weeks before it expires
     interval: 1m
@@ -320,7 +320,7 @@ tests:
               topic: orders
             exp_annotations:
               summary: "the read queue count of topic orders hides unconsumed messages in broker group group-1"
-              description: "Raise it with `ledgermq admin topic configure --read-queues` before they expire: docs/topics.md"
+              description: "Raise it with `ledgermq admin topic configure --read-queues` before they expire: docs/reference/topics.md"
       - eval_time: 10m
         alertname: LedgerMQWritePermWiped
       - eval_time: 35m
@@ -351,7 +351,7 @@ tests:
               node_id: "1"
             exp_annotations:
               summary: "node 1 acknowledged offset commits without storing them"
-              description: "Expected for 10 s after a reset. If it continues, restart the consumer that the node's log names: docs/rocketmq-4.md"
+              description: "Expected for 10 s after a reset. If it continues, restart the consumer that the node's log names: docs/reference/rocketmq-4.md"
       - eval_time: 11m
         alertname: LedgerMQMemberRemovalDeferred
         exp_alerts:
@@ -360,7 +360,7 @@ tests:
               node_id: "2"
             exp_annotations:
               summary: "node 2 kept consumers that disconnected after an outage in their groups"
-              description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/rocketmq-4.md"
+              description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/reference/rocketmq-4.md"
       - eval_time: 20m
         alertname: LedgerMQMemberRemovalDeferred
 
@@ -417,7 +417,7 @@ tests:
               kind: commit_after_rollback
             exp_annotations:
               summary: "broker group group-1 rejected transaction commits or rollbacks: 2 commit_after_rollback"
-              description: "Consumers may disagree with a producer's database. Run `ledgermq admin transaction conflicts`; see docs/transactions.md."
+              description: "Consumers may disagree with a producer's database. Run `ledgermq admin transaction conflicts`; see docs/build/transactions.md."
       - eval_time: 15m
         alertname: LedgerMQTransactionConflicts
       - eval_time: 15m
@@ -428,7 +428,7 @@ tests:
               instance: broker-1:8083
             exp_annotations:
               summary: "broker-1:8083 rejected transaction commits or rollbacks and could not record the conflicts"
-              description: "The broker's log reports each transaction and the reason; see docs/transactions.md."
+              description: "The broker's log reports each transaction and the reason; see docs/build/transactions.md."
 
   - name: a restart that cuts handshakes is no alarm, a node that never gets in is
     interval: 1m
@@ -447,7 +447,7 @@ tests:
               reason: expired
             exp_annotations:
               summary: "TLS handshakes between broker-2:8083 and another node fail: expired"
-              description: "docs/security.md explains the reasons. The node's log identifies the other node."
+              description: "docs/reference/security.md explains the reasons. The node's log identifies the other node."
 
   - name: MQTT sessions near their limit raise an alert
     interval: 15s
@@ -467,7 +467,7 @@ tests:
               group: group-1
             exp_annotations:
               summary: "95% of the memory for MQTT sessions is in use"
-              description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/mqtt.md"
+              description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/reference/mqtt.md"
 
   - name: deleted messages raise an alert with the first sample of their series
     interval: 15s
@@ -488,7 +488,7 @@ tests:
               topic: orders
             exp_annotations:
               summary: "consumer group billing has lost 10 unconsumed messages of topic orders"
-              description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/on-call.md"
+              description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/operate/bad-messages.md"
       - eval_time: 4m
         alertname: LedgerMQSizeLimitDeletesMessages
       - eval_time: 6m
@@ -499,7 +499,7 @@ tests:
               topic: orders
             exp_annotations:
               summary: "the size limit of the log has deleted 10 retained messages of topic orders"
-              description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/full-disk.md"
+              description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/operate/full-disk.md"
 
   - name: each loss of an MQTT client raises an alert
     interval: 15s
@@ -521,7 +521,7 @@ tests:
               instance: broker-1:8083
             exp_annotations:
               summary: "retention overtook MQTT sessions on broker-1:8083"
-              description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/mqtt.md"
+              description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/reference/mqtt.md"
       - eval_time: 4m
         alertname: LedgerMQMqttShareGaps
       - eval_time: 8m
@@ -532,7 +532,7 @@ tests:
               consumer_group: mqtt-a-1
             exp_annotations:
               summary: "retention overtook the MQTT share mqtt-a-1"
-              description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/mqtt.md"
+              description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/reference/mqtt.md"
       - eval_time: 4m
         alertname: LedgerMQMqttMessagesDropped
       - eval_time: 8m
@@ -543,7 +543,7 @@ tests:
               instance: broker-1:8083
             exp_annotations:
               summary: "broker-1:8083 drops messages of MQTT clients"
-              description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/mqtt.md"
+              description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/reference/mqtt.md"
 
   - name: sends that a quota keeps rejecting raise its own alert and are no failed requests
     interval: 15s
@@ -565,7 +565,7 @@ tests:
               rule: produce:user:alice
             exp_annotations:
               summary: "quota produce:user:alice has been rejecting sends for five minutes"
-              description: "`ledgermq admin quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/quotas.md"
+              description: "`ledgermq admin quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/reference/quotas.md"
 
   - name: an archive that falls behind raises one alert for its broker group
     interval: 15s
@@ -588,7 +588,7 @@ tests:
               group: group-1
             exp_annotations:
               summary: "broker group group-1 has entries that are not archived after 5m 0s"
-              description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/archive.md"
+              description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/operate/archive.md"
 
   - name: LedgerMQClockWrong fires while its cause lasts
     interval: 1m
@@ -602,7 +602,7 @@ tests:
           - exp_labels: {severity: warning, instance: broker-1}
             exp_annotations:
               summary: "No majority agrees with the clock of broker-1"
-              description: "Synchronize the clocks with NTP: docs/mistakes.md"
+              description: "Synchronize the clocks with NTP: docs/reference/mistakes.md"
       - eval_time: 45m
         alertname: LedgerMQClockWrong
         exp_alerts: []
@@ -619,7 +619,7 @@ tests:
           - exp_labels: {severity: warning, group: group-1}
             exp_annotations:
               summary: "The log time of broker group group-1 is ahead, so leases do not end"
-              description: "`ledgermq doctor` names the remedy: docs/mistakes.md"
+              description: "`ledgermq doctor` names the remedy: docs/reference/mistakes.md"
       - eval_time: 45m
         alertname: LedgerMQLogTimeAhead
         exp_alerts: []
@@ -636,7 +636,7 @@ tests:
           - exp_labels: {severity: warning, instance: broker-1}
             exp_annotations:
               summary: "The time of broker-1 has jumped ahead, after a long stop or by a wrong clock"
-              description: "Check the clock: docs/mistakes.md"
+              description: "Check the clock: docs/reference/mistakes.md"
       - eval_time: 45m
         alertname: LedgerMQTimeJumped
         exp_alerts: []
@@ -653,7 +653,7 @@ tests:
           - exp_labels: {severity: warning, instance: broker-1}
             exp_annotations:
               summary: "The configuration of broker-1 differs from that of most nodes"
-              description: "`ledgermq doctor` names the keys: docs/mistakes.md"
+              description: "`ledgermq doctor` names the keys: docs/reference/mistakes.md"
       - eval_time: 45m
         alertname: LedgerMQSettingsDiffer
         exp_alerts: []

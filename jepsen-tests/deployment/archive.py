@@ -127,10 +127,10 @@ def mixed(binary: Path, server: str) -> None:
 
 
 def manual(binary: Path, server: str) -> None:
-    """Runs the commands of docs/archive.md and docs/backup.md that name a bucket."""
+    """Runs the commands of docs/operate/archive.md and docs/operate/backup.md that name a bucket."""
     endpoint = Bucket(server).endpoint
     cluster = Cluster(binary, endpoint, 3, QUICK)
-    pages = "".join((CHECKOUT / "docs" / page).read_text() for page in ["archive.md", "backup.md"])
+    pages = "".join((CHECKOUT / "docs/operate" / page).read_text() for page in ["archive.md", "backup.md"])
     replaced = {"broker.toml": cluster.config(1), "https://minio.example.com:9000": endpoint}
     replaced["file:/etc/ledgermq/s3-credentials"] = f"file:{KEYS}"
     checking, restoring, _, backing_up = (

@@ -9,7 +9,7 @@ from recordings import Results
 
 HERE = Path(__file__).resolve().parent
 ACCEPTED = HERE / "accepted.toml"
-MANUAL = HERE.parent.parent / "docs/rocketmq-4.md"
+MANUAL = HERE.parent.parent / "docs/reference/rocketmq-4.md"
 HEADING = "Differences from RocketMQ"
 ABSENT = "(absent)"
 WHOLE_CASE = "(case)"
@@ -89,5 +89,5 @@ def problems(found: list[Difference], releases: list[str], whole: bool) -> list[
             if whole and re.fullmatch(entry.release, release) and not (occurs or entry.depends_on_deployment):
                 listed.append(f"{release} no longer differs in this way; update {ACCEPTED.name}: {entry}")
     for name in sorted({entry.name for entry in accepted} - documented()):
-        listed.append(f'the accepted difference "{name}" has no row under "{HEADING}" in docs/{MANUAL.name}')
+        listed.append(f'the accepted difference "{name}" has no row under "{HEADING}" in {MANUAL.name}')
     return listed

@@ -2,7 +2,7 @@
 
     mqtt_clients.py ledgermq|mosquitto PORT... [-- SCENARIO...]
 
-Both servers must give the results that are written here. Each call of `differs` is a row in docs/mqtt.md. Successive
+Both servers must give the results that are written here. Each call of `differs` is a row in docs/reference/mqtt.md. Successive
 connections go to successive ports, so that on a cluster they meet through different nodes.
 """
 

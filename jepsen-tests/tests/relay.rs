@@ -1,4 +1,4 @@
-//! The move between clusters as docs/migration.md describes it: `import-config`, `relay` and `relay --verify`, from a
+//! The move between clusters as docs/build/migration.md describes it: `import-config`, `relay` and `relay --verify`, from a
 //! real RocketMQ and between LedgerMQ clusters.
 
 use std::collections::BTreeMap;

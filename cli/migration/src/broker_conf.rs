@@ -28,7 +28,7 @@ const NUMBERS: [(&str, &str, u64, RangeInclusive<u64>); 6] = [
 
 /// For keys without a counterpart: parts of their names in lower case, and the reason. The first match counts.
 const REASONS: [(&[&str], &str); 7] = [
-    (&["auth", "aclfile"], "see docs/security.md; --users-from imports the users of ACL 2.0"),
+    (&["auth", "aclfile"], "see docs/reference/security.md; --users-from imports the users of ACL 2.0"),
     (&["flush", "brokerrole"], DURABLE),
     (
         &["dleger", "controller", "slave", "replica", "hasend", "halisten", "hamaster"],
@@ -117,7 +117,7 @@ fn add_key(plan: &mut Plan, key: &str, value: &str) -> Result<(), String> {
             }
             plan.configure("access.mode", "\"enforcing\"".to_owned());
             plan.warn(format!(
-                "{key} is on: set access.key_file and access.first_administrator_file too (docs/security.md)"
+                "{key} is on: set access.key_file and access.first_administrator_file too (docs/reference/security.md)"
             ));
             if key != "aclEnable" {
                 plan.warn("ACL 2.0 users are not stored in a file: import them with --users-from".to_owned());

@@ -29,7 +29,7 @@ pub enum ConfigCommand {
         #[arg(long, value_enum, default_value_t = Process::Broker)]
         process: Process,
     },
-    /// Print the configuration reference as Markdown (the contents of `docs/configuration.md`).
+    /// Print the configuration reference as Markdown (the contents of `docs/reference/configuration.md`).
     Reference,
 }
 
@@ -211,12 +211,12 @@ mod tests {
 
     #[test]
     fn the_manual_is_up_to_date() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
         let written = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
             written == reference(),
-            "docs/configuration.md is not what the code says: \
-             cargo run -- config reference > docs/configuration.md"
+            "docs/reference/configuration.md is not what the code says: \
+             cargo run -- config reference > docs/reference/configuration.md"
         );
     }
 }

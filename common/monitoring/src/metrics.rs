@@ -1,4 +1,4 @@
-//! Every metric with its type, labels and help text. `docs/metrics.md` is generated from this table.
+//! Every metric with its type, labels and help text. `docs/reference/metrics.md` is generated from this table.
 //!
 //! A released metric keeps its name, type and labels. A label after a semicolon is optional.
 
@@ -253,11 +253,14 @@ The label `group` names a broker group, and only the consumer groups of Kafka cl
                 page += &format!("| `{name}` | {kind} | {labels} | {help} |\n");
             }
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
         if std::env::var_os("LEDGERMQ_METRICS_WRITE").is_some() {
             std::fs::write(path, &page).expect("a writable manual");
         }
         let written = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(written == page, "docs/metrics.md is outdated; run this test with LEDGERMQ_METRICS_WRITE=1");
+        assert!(
+            written == page,
+            "docs/reference/metrics.md is outdated; run this test with LEDGERMQ_METRICS_WRITE=1"
+        );
     }
 }

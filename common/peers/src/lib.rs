@@ -35,7 +35,7 @@
 //! | the files at the start cannot be used | no start: the error names key, file, reason and way out | the same |
 //! | files that changed cannot be used | what was read before stays in force, with a warning and a metric | the same |
 //!
-//! Why it is so: `docs/adr/0032-nodes-know-each-other.md`.
+//! Why it is so: `docs/internals/adr/0032-nodes-know-each-other.md`.
 
 mod connect;
 mod figures;

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values and the procedures that change them.
+# docs/operate/kubernetes.md explains these values and the procedures that change them.
 
 image:
   # No image is published: build one with deploy/pack.sh and push it to your registry.
@@ -27,7 +27,7 @@ zoneLabel: topology.kubernetes.io/zone
 # Before Kubernetes 1.35: the zones in which pods 1, 2 and so on have their volumes. This does not place the pods.
 zones: []
 
-# Further broker configuration, by section (docs/configuration.md). For example:
+# Further broker configuration, by section (docs/reference/configuration.md). For example:
 #   topics: {auto_create: true, retention_s: 86400}
 config: {}
 

@@ -1,6 +1,6 @@
 //! `chaos run --client http`: one producer or consumer process that uses only the HTTP API.
 //!
-//! It behaves as docs/http.md tells applications to: after a connection error, a 429 or a 5xx it repeats the
+//! It behaves as docs/reference/http.md tells applications to: after a connection error, a 429 or a 5xx it repeats the
 //! request at the next node, with the same `Idempotency-Key` or `attempt_id`.
 //!
 //! | Response | Recorded as |

@@ -47,7 +47,7 @@ fn start_all(bed: &mut Bed) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_disks_become_a_cluster_only_by_init() -> Result<()> {
-    let [init, status] = commands("deployment.md", "A cluster of three")?;
+    let [init, status] = commands("operate/deployment.md", "A cluster of three")?;
     let mut bed = Bed::make(|plan| (plan.groups, plan.nameservers) = (2, 0)).await?;
     for is_running in [true, false] {
         for node in 1..=3 {
@@ -80,7 +80,7 @@ async fn empty_disks_become_a_cluster_only_by_init() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_machine_is_replaced_after_a_recovery() -> Result<()> {
     let [plan, recover, status, backup, replace] =
-        commands("disaster-recovery.md", "Recover from one survivor")?;
+        commands("operate/disaster-recovery.md", "Recover from one survivor")?;
     let mut bed = Bed::make(|_| {}).await?;
     let sent = send(&mut bed, "before").await?;
     bed.cluster.kill(Broker(1))?;
@@ -109,7 +109,7 @@ async fn a_lost_machine_is_replaced_after_a_recovery() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_serves_alone_and_grows_again_when_two_machines_are_gone() -> Result<()> {
-    let [recover, add_4, add_5] = commands("disaster-recovery.md", "Two machines are gone for good")?;
+    let [recover, add_4, add_5] = commands("operate/disaster-recovery.md", "Two machines are gone for good")?;
     let mut bed = Bed::make(|_| {}).await?;
     let mut sent = send(&mut bed, "before").await?;
     bed.cluster.kill(Broker(1))?;
@@ -132,9 +132,9 @@ async fn a_survivor_serves_alone_and_grows_again_when_two_machines_are_gone() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_a_trial_nor_a_restore_takes_the_members_of_the_old_cluster() -> Result<()> {
-    let [backup] = commands("backup.md", "Back up")?;
-    let [restore, _] = commands("backup.md", "Restore")?;
-    let [try_restore, status] = commands("backup.md", "Try a restore")?;
+    let [backup] = commands("operate/backup.md", "Back up")?;
+    let [restore, _] = commands("operate/backup.md", "Restore")?;
+    let [try_restore, status] = commands("operate/backup.md", "Try a restore")?;
     let (mut live, mut trial) = (Bed::make(|_| {}).await?, Bed::make(|plan| plan.nameservers = 0).await?);
     let saved = send(&mut live, "saved").await?;
     enter(&live, 1, &backup)?;
@@ -170,7 +170,7 @@ async fn neither_a_trial_nor_a_restore_takes_the_members_of_the_old_cluster() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_with_a_roster_moves_to_other_addresses() -> Result<()> {
-    let [check, status] = commands("nodes.md", "Change addresses")?;
+    let [check, status] = commands("operate/nodes.md", "Change addresses")?;
     let mut bed = Bed::make(|plan| plan.brokers = 2).await?;
     let peer = nodes::start(&mut bed, 3).await?;
     bed.admin(&["cluster", "add-node", "3", "--peer", &peer])?;

@@ -6,7 +6,7 @@
 //! | `walk` | every intact entry in order, and every damaged range between them |
 //! | `patch` | replaces damaged ranges with frames from other replicas |
 //!
-//! Only `patch` writes. Why it is so: `docs/adr/0039-recovery-from-one-survivor.md`.
+//! Only `patch` writes. Why it is so: `docs/internals/adr/0039-recovery-from-one-survivor.md`.
 
 mod patch;
 mod walk;

@@ -1,4 +1,4 @@
-//! The external scaler for KEDA: reports the lag of a consumer group on a topic (docs/keda.md).
+//! The external scaler for KEDA: reports the lag of a consumer group on a topic (docs/operate/keda.md).
 //!
 //! | Situation | Response |
 //! |---|---|

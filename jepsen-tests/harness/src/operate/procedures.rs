@@ -1,4 +1,4 @@
-//! The procedures of `docs/nodes.md`, `backup.md`, `upgrades.md` and `security.md`, and `ledgermq recover`.
+//! The procedures of `docs/operate/nodes.md`, `backup.md`, `upgrades.md` and `security.md`, and `ledgermq recover`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -137,7 +137,7 @@ pub(super) fn read(binding: &Binding) -> Result<(Place, Grant)> {
         |of: &&Operation| (of.resource_type, of.number) == (binding.resource_type, binding.operation);
     let Some(operation) = OPERATIONS.iter().find(is_named) else {
         return invalid(
-            "no permission stands for this operation on this type of resource; see docs/kafka.md",
+            "no permission stands for this operation on this type of resource; see docs/reference/kafka.md",
         );
     };
     let allows = match binding.permission_type {

@@ -1,4 +1,4 @@
-//! Runs the `curl` examples of the README and of `docs/http.md` as they are written. A `.curlrc` directs
+//! Runs the `curl` examples of the README and of `docs/reference/http.md` as they are written. A `.curlrc` directs
 //! `localhost:8080` to the test's broker, and makes an HTTP error fail the example.
 
 use std::io::{BufRead as _, BufReader};
@@ -52,7 +52,7 @@ fn the_curl_examples_work_as_written() {
         examples("README.md").iter().map(|example| run(example, &open, directory.path())).collect();
     assert!(printed.contains("\"body\":\"hello\"") && printed.contains("[{\"status\":200}]"), "{printed}");
 
-    let examples = examples("docs/http.md");
+    let examples = examples("docs/reference/http.md");
     assert!(examples.len() > 10);
     for example in examples {
         run(&example, if example.contains("curl -u ") { &secured } else { &open }, directory.path());
