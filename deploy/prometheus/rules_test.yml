@@ -23,6 +23,7 @@ tests:
             exp_annotations:
               summary: "broker-1:8083 lost entries of broker group group-1 that it had acknowledged"
               description: "The replica catches up automatically. Unless a disk snapshot was restored, the disk does not honour fsync."
+              runbook: "docs/operate/runbooks.md#ledgermqreplicarolledback"
       - eval_time: 25m
         alertname: LedgerMQReplicaRolledBack
         exp_alerts: []
@@ -40,6 +41,7 @@ tests:
             exp_annotations:
               summary: "broker-1 found a damaged index file"
               description: "The broker rebuilds it, and its log names the file. Check the disk."
+              runbook: "docs/operate/runbooks.md#ledgermqderivedfilesdamaged"
       - eval_time: 70m
         alertname: LedgerMQDerivedFilesDamaged
         exp_alerts: []
@@ -62,6 +64,7 @@ tests:
             exp_annotations:
               summary: "broker group group-1 has a leader and commits nothing"
               description: "Check the disks of the followers, and the network from the leader to them."
+              runbook: "docs/operate/runbooks.md#ledgermqcommitstalled"
       - eval_time: 80s
         alertname: LedgerMQReplicaStalled
         exp_alerts:
@@ -69,6 +72,7 @@ tests:
             exp_annotations:
               summary: "node 2 is behind in broker group group-1 and does not advance"
               description: "Check that node's disk, its peer address, and the network from the leader to it."
+              runbook: "docs/operate/runbooks.md#ledgermqreplicastalled"
 
   - name: a node that does not answer, and one that does
     interval: 5s
@@ -91,6 +95,7 @@ tests:
             exp_annotations:
               summary: "broker-1:8083 is down"
               description: "A three-node broker group stays available with two nodes. Restore this node before another one fails."
+              runbook: "docs/operate/runbooks.md#ledgermqnodedown"
 
   - name: a failover of a second is no alarm, a group that stays without a leader is
     interval: 5s
@@ -115,6 +120,7 @@ tests:
             exp_annotations:
               summary: "broker group group-1 has no leader"
               description: "Sends and receives are held until a majority of the broker group is available again."
+              runbook: "docs/operate/runbooks.md#ledgermqgroupwithoutleader"
 
   - name: one planned move of the leadership is no alarm, ten in five minutes are
     interval: 30s
@@ -134,6 +140,7 @@ tests:
             exp_annotations:
               summary: "broker group group-1 has frequent leader changes"
               description: "Check for stalled disks and packet loss. Each leader change delays requests by a few hundred milliseconds."
+              runbook: "docs/operate/runbooks.md#ledgermqleadershipunsteady"
 
   - name: a disk whose slowest syncs take a quarter of a second
     interval: 5s
@@ -186,6 +193,7 @@ tests:
             exp_annotations:
               summary: "only 8% of the disk of broker-1:8083 is still available to the log of group-1"
               description: "Enlarge the disk or reduce retention before sends are rejected. See docs/operate/full-disk.md."
+              runbook: "docs/operate/runbooks.md#ledgermqdisknearlyfull"
       - eval_time: 9m
         alertname: LedgerMQDiskFull
         exp_alerts:
@@ -196,6 +204,7 @@ tests:
             exp_annotations:
               summary: "the disk of broker-1:8083 is full: the log of group-1 has 32MiB of free space"
               description: "This node accepts no messages. If a majority of the disks is full, sends are rejected; consumers are still served. See docs/operate/full-disk.md."
+              runbook: "docs/operate/runbooks.md#ledgermqdiskfull"
 
   - name: a subscription that changes member by member is no alarm, members that go on to differ are
     interval: 30s
@@ -218,7 +227,8 @@ tests:
               topic: orders
             exp_annotations:
               summary: "members of billing subscribe to orders with 2 different filters"
-              description: "Each member receives the messages that match its filter, and the slowest member delays the others. `ledgermq admin group show` lists the filters and clients."
+              description: "Each member receives the messages that match its filter, and the slowest member delays the others. `ledgermq group show` lists the filters and clients."
+              runbook: "docs/operate/runbooks.md#ledgermqsubscriptionsdiffer"
 
   - name: sends that fail, one in fifty
     interval: 5s
@@ -238,6 +248,7 @@ tests:
             exp_annotations:
               summary: "2% of SendMessage requests fail"
               description: "The result label of the metric contains the error code."
+              runbook: "docs/operate/runbooks.md#ledgermqrequestsfail"
 
   - name: a replica that learns the log for some minutes is no alarm, one that never votes again is
     interval: 1m
@@ -260,6 +271,7 @@ tests:
             exp_annotations:
               summary: "broker-2:8083 is not a voter in broker group group-1"
               description: "The replica lost its log or was removed, and is catching up as a learner. It does not count towards the quorum until it is a voter again."
+              runbook: "docs/operate/runbooks.md#ledgermqreplicanotvoting"
 
   - name: a certificate is told of two weeks before it expires
     interval: 1m
@@ -281,6 +293,7 @@ tests:
             exp_annotations:
               summary: "the peer certificate of broker-1:8083 expires in 13d 23h 59m 0s"
               description: "After it expires, new connections between this node and the others fail. Replace the certificate files; no restart is needed. See docs/reference/security.md."
+              runbook: "docs/operate/runbooks.md#ledgermqpeercertificateexpires"
 
   - name: the certificate of a client port alerts two weeks before it expires
     interval: 1m
@@ -302,6 +315,7 @@ tests:
             exp_annotations:
               summary: "the certificate on the client port of broker-1:8083 expires in 13d 23h 59m 0s"
               description: "Clients that verify it will then fail to connect. Replace the files in tls.cert and tls.key; no restart is needed."
+              runbook: "docs/operate/runbooks.md#ledgermqclientcertificateexpires"
 
   - name: hidden messages and a forgotten wipeWritePerm raise alerts
     interval: 1m
@@ -320,7 +334,8 @@ tests:
               topic: orders
             exp_annotations:
               summary: "the read queue count of topic orders hides unconsumed messages in broker group group-1"
-              description: "Raise it with `ledgermq admin topic configure --read-queues` before they expire: docs/reference/topics.md"
+              description: "Raise it with `ledgermq topic configure --read-queues` before they expire: docs/reference/topics.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmessageshidden"
       - eval_time: 10m
         alertname: LedgerMQWritePermWiped
       - eval_time: 35m
@@ -332,6 +347,7 @@ tests:
             exp_annotations:
               summary: "routes contain no writable queue of broker group group-1"
               description: "`mqadmin wipeWritePerm` lasts until `mqadmin addWritePerm`, also across restarts."
+              runbook: "docs/operate/runbooks.md#ledgermqwritepermwiped"
 
   - name: ignored commits and deferred removals of members alert for five minutes
     interval: 1m
@@ -352,6 +368,7 @@ tests:
             exp_annotations:
               summary: "node 1 acknowledged offset commits without storing them"
               description: "Expected for 10 s after a reset. If it continues, restart the consumer that the node's log names: docs/reference/rocketmq-4.md"
+              runbook: "docs/operate/runbooks.md#ledgermqcommitsignored"
       - eval_time: 11m
         alertname: LedgerMQMemberRemovalDeferred
         exp_alerts:
@@ -361,6 +378,7 @@ tests:
             exp_annotations:
               summary: "node 2 kept consumers that disconnected after an outage in their groups"
               description: "Their queues have no consumer for up to 35 s. Find out why the node stalled or had no leader: docs/reference/rocketmq-4.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmemberremovaldeferred"
       - eval_time: 20m
         alertname: LedgerMQMemberRemovalDeferred
 
@@ -381,6 +399,7 @@ tests:
             exp_annotations:
               summary: "broker-2:8083 cannot load the changed peer_tls files"
               description: "The node keeps using the previous credentials, but would fail to restart. Its log reports the invalid file and the reason."
+              runbook: "docs/operate/runbooks.md#ledgermqpeercertificateunusable"
 
   - name: a drain for maintenance is no alarm, a forgotten one is
     interval: 1m
@@ -398,7 +417,8 @@ tests:
               instance: broker-2:8083
             exp_annotations:
               summary: "broker-2:8083 has been drained for an hour"
-              description: "RocketMQ 4 clients avoid this node. Restart it, or run `ledgermq admin cluster undrain`."
+              description: "RocketMQ 4 clients avoid this node. Restart it, or run `ledgermq cluster undrain`."
+              runbook: "docs/operate/runbooks.md#ledgermqnodeleftdrained"
 
   - name: a transaction conflict alerts until it is resolved, and an unlisted one for an hour
     interval: 1m
@@ -417,7 +437,8 @@ tests:
               kind: commit_after_rollback
             exp_annotations:
               summary: "broker group group-1 rejected transaction commits or rollbacks: 2 commit_after_rollback"
-              description: "Consumers may disagree with a producer's database. Run `ledgermq admin transaction conflicts`; see docs/build/transactions.md."
+              description: "Consumers may disagree with a producer's database. Run `ledgermq transaction conflicts`; see docs/build/transactions.md."
+              runbook: "docs/operate/runbooks.md#ledgermqtransactionconflicts"
       - eval_time: 15m
         alertname: LedgerMQTransactionConflicts
       - eval_time: 15m
@@ -429,6 +450,7 @@ tests:
             exp_annotations:
               summary: "broker-1:8083 rejected transaction commits or rollbacks and could not record the conflicts"
               description: "The broker's log reports each transaction and the reason; see docs/build/transactions.md."
+              runbook: "docs/operate/runbooks.md#ledgermqtransactionconflictsunlisted"
 
   - name: a restart that cuts handshakes is no alarm, a node that never gets in is
     interval: 1m
@@ -448,6 +470,7 @@ tests:
             exp_annotations:
               summary: "TLS handshakes between broker-2:8083 and another node fail: expired"
               description: "docs/reference/security.md explains the reasons. The node's log identifies the other node."
+              runbook: "docs/operate/runbooks.md#ledgermqnodesrefused"
 
   - name: MQTT sessions near their limit raise an alert
     interval: 15s
@@ -468,6 +491,7 @@ tests:
             exp_annotations:
               summary: "95% of the memory for MQTT sessions is in use"
               description: "When it is full, new clients are rejected. Raise mqtt.sessions_memory_bytes on every broker: docs/reference/mqtt.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmqttsessionsnearlimit"
 
   - name: deleted messages raise an alert with the first sample of their series
     interval: 15s
@@ -489,6 +513,7 @@ tests:
             exp_annotations:
               summary: "consumer group billing has lost 10 unconsumed messages of topic orders"
               description: "Retention or a size limit deleted them. Repair the consumers, raise the retention, or delete an unused group: docs/operate/bad-messages.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmessagesexpiredunread"
       - eval_time: 4m
         alertname: LedgerMQSizeLimitDeletesMessages
       - eval_time: 6m
@@ -500,6 +525,7 @@ tests:
             exp_annotations:
               summary: "the size limit of the log has deleted 10 retained messages of topic orders"
               description: "Raise topics.retention_bytes, or shorten the retention of large topics: docs/operate/full-disk.md"
+              runbook: "docs/operate/runbooks.md#ledgermqsizelimitdeletesmessages"
 
   - name: each loss of an MQTT client raises an alert
     interval: 15s
@@ -522,6 +548,7 @@ tests:
             exp_annotations:
               summary: "retention overtook MQTT sessions on broker-1:8083"
               description: "They may have missed messages. The broker's log names the clients and topics. Raise the retention: docs/reference/mqtt.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmqttsessiongaps"
       - eval_time: 4m
         alertname: LedgerMQMqttShareGaps
       - eval_time: 8m
@@ -533,6 +560,7 @@ tests:
             exp_annotations:
               summary: "retention overtook the MQTT share mqtt-a-1"
               description: "It may have missed messages, unless a bind or an unbind has moved it to another topic. Add members or raise the retention: docs/reference/mqtt.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmqttsharegaps"
       - eval_time: 4m
         alertname: LedgerMQMqttMessagesDropped
       - eval_time: 8m
@@ -544,6 +572,7 @@ tests:
             exp_annotations:
               summary: "broker-1:8083 drops messages of MQTT clients"
               description: "The clients cannot be told. The broker's log names them and the reason, usually a missing permission: docs/reference/mqtt.md"
+              runbook: "docs/operate/runbooks.md#ledgermqmqttmessagesdropped"
 
   - name: sends that a quota keeps rejecting raise its own alert and are no failed requests
     interval: 15s
@@ -565,7 +594,8 @@ tests:
               rule: produce:user:alice
             exp_annotations:
               summary: "quota produce:user:alice has been rejecting sends for five minutes"
-              description: "`ledgermq admin quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/reference/quotas.md"
+              description: "`ledgermq quota list` shows the usage and the throttled subject. Slow the producer down or raise the quota: docs/reference/quotas.md"
+              runbook: "docs/operate/runbooks.md#ledgermqquotarejectssends"
 
   - name: an archive that falls behind raises one alert for its broker group
     interval: 15s
@@ -589,6 +619,7 @@ tests:
             exp_annotations:
               summary: "broker group group-1 has entries that are not archived after 5m 0s"
               description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/operate/archive.md"
+              runbook: "docs/operate/runbooks.md#ledgermqarchivebehind"
 
   - name: LedgerMQClockWrong fires while its cause lasts
     interval: 1m
@@ -603,6 +634,7 @@ tests:
             exp_annotations:
               summary: "No majority agrees with the clock of broker-1"
               description: "Synchronize the clocks with NTP: docs/reference/mistakes.md"
+              runbook: "docs/operate/runbooks.md#ledgermqclockwrong"
       - eval_time: 45m
         alertname: LedgerMQClockWrong
         exp_alerts: []
@@ -620,6 +652,7 @@ tests:
             exp_annotations:
               summary: "The log time of broker group group-1 is ahead, so leases do not end"
               description: "`ledgermq doctor` names the remedy: docs/reference/mistakes.md"
+              runbook: "docs/operate/runbooks.md#ledgermqlogtimeahead"
       - eval_time: 45m
         alertname: LedgerMQLogTimeAhead
         exp_alerts: []
@@ -637,6 +670,7 @@ tests:
             exp_annotations:
               summary: "The time of broker-1 has jumped ahead, after a long stop or by a wrong clock"
               description: "Check the clock: docs/reference/mistakes.md"
+              runbook: "docs/operate/runbooks.md#ledgermqtimejumped"
       - eval_time: 45m
         alertname: LedgerMQTimeJumped
         exp_alerts: []
@@ -654,6 +688,7 @@ tests:
             exp_annotations:
               summary: "The configuration of broker-1 differs from that of most nodes"
               description: "`ledgermq doctor` names the keys: docs/reference/mistakes.md"
+              runbook: "docs/operate/runbooks.md#ledgermqsettingsdiffer"
       - eval_time: 45m
         alertname: LedgerMQSettingsDiffer
         exp_alerts: []
