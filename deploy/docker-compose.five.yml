@@ -1,3 +1,6 @@
+# NOT SECURED: anyone who can reach a port has full access, and nothing requires TLS.
+# `ledgermq config new --compose` writes a secured cluster (docs/operate/secure-cluster.md).
+#
 # Override for docker-compose.yml: one broker group with five nodes instead of three.
 #
 #   docker compose -f docker-compose.yml -f docker-compose.five.yml up

@@ -1,3 +1,6 @@
+# NOT SECURED: anyone who can reach a port has full access, and nothing requires TLS.
+# `ledgermq config new --compose` writes a secured cluster (docs/operate/secure-cluster.md).
+#
 # A nameserver, one three-node broker group, and a gateway in front of the brokers for RocketMQ 4 clients.
 # `docker compose up` (or `docker-compose up`) builds the image
 # and starts the cluster. Without access to a registry, build the image with deploy/pack.sh first.

@@ -61,7 +61,7 @@ for process in broker nameserver gateway; do
   "$binary" config check "$tree/etc/ledgermq/$process.toml" >/dev/null ||
     fail "the binary rejects deploy/systemd/$process.toml; build it from this checkout"
 done
-cp -R "$top/README.md" "$top/docs" "$deploy/systemd/broker.cluster.toml" "$doc"
+cp -R "$top/README.md" "$top/CHANGELOG.md" "$top/docs" "$deploy/systemd/broker.cluster.toml" "$doc"
 cp -R "$deploy/nginx" "$deploy/prometheus" "$deploy/grafana" "$doc/deploy"
 "$deploy/package/third-party.sh" >"$doc/THIRD-PARTY"
 chmod -R u=rwX,go=rX "$tree"

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | [`cluster`] | clusters of child processes |
 //! | `commands` | one file per subcommand |
+//! | `contexts` | the remembered clusters of this user |
 //! | `human` | sizes, durations, times and rates for people |
 //! | `logging` | tracing to standard error |
 //! | `supervisor` | the word to systemd |
 //! | `table` | lists, at a terminal and in a pipe |
 
 mod commands;
+mod contexts;
 mod human;
 mod logging;
 mod settings;
@@ -75,6 +77,22 @@ mod tests {
         let inner = std::io::Error::other("port 80\nis taken");
         let error = anyhow::Error::new(inner).context("cannot listen").context("cannot start: cannot listen");
         assert_eq!(in_one_line(&error), "cannot start: cannot listen: port 80 is taken");
+    }
+
+    #[test]
+    fn the_release_has_one_number() {
+        let release = ledgermq_common::RELEASE;
+        assert_eq!(env!("CARGO_PKG_VERSION"), release);
+        assert!(
+            include_str!("../../CHANGELOG.md")
+                .lines()
+                .find(|line| line.starts_with("## 0"))
+                .is_some_and(|line| line.contains(release))
+        );
+        assert!(
+            include_str!("../../deploy/helm/ledgermq/Chart.yaml")
+                .contains(&format!("appVersion: \"{release}\""))
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The example of the README. It needs `ledgermq dev`, and runs until it is interrupted.
+//! The first example of the manual. It needs `ledgermq dev`, and runs until it is interrupted.
 
 use ledgermq_client::{Client, Message, Result};
 #[tokio::main]

@@ -396,6 +396,7 @@ impl Admin {
     fn signed<T>(&self, message: T, time: Duration) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(time);
+        self.connections.add_name_rules(request.metadata_mut());
         if let Some(credentials) = &self.options.credentials {
             sign(credentials, request.metadata_mut());
         }

@@ -103,6 +103,14 @@ impl Client {
         }
     }
 
+    /// Also allows the names that Kafka allows for topics, such as `orders.eu`, for topics and consumer groups.
+    /// RocketMQ clients cannot use such a topic.
+    ///
+    /// It applies to all clones of this client, and to the producers and consumers that are created afterwards.
+    pub fn allow_kafka_names(&self) {
+        self.connections.allow_kafka_names();
+    }
+
     /// Subscribes to the connection events that occur from now on.
     pub fn events(&self) -> ConnectionEvents {
         self.connections.monitor().subscribe()

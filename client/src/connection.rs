@@ -14,7 +14,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -23,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tokio_util::either::Either;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::access_point::{ACCESS_POINTS_MAX, AccessPoint, AccessPoints};
 use crate::error::{TlsSetupError, UnreachableAccessPoint};
@@ -46,6 +47,7 @@ pub(crate) struct Connections {
     hedging: Hedging,
     tls: Option<Arc<rustls::ClientConfig>>,
     token: Option<BearerToken>,
+    allows_kafka_names: AtomicBool,
     connect_timeout: Duration,
     monitor: Arc<Monitor>,
 }
@@ -91,6 +93,7 @@ impl Connections {
             hedging: Hedging::default(),
             tls: tls::client_config(&options.tls, identity)?,
             token: None,
+            allows_kafka_names: AtomicBool::new(false),
             connect_timeout: options.connect_timeout,
             monitor,
         })
@@ -98,6 +101,16 @@ impl Connections {
 
     pub fn with_token(self, token: Option<BearerToken>) -> Self {
         Self { token, ..self }
+    }
+
+    pub fn allow_kafka_names(&self) {
+        self.allows_kafka_names.store(true, Ordering::Relaxed);
+    }
+
+    pub fn add_name_rules(&self, headers: &mut MetadataMap) {
+        if self.allows_kafka_names.load(Ordering::Relaxed) {
+            headers.insert(ledgermq_proto::KAFKA_NAMES_HEADER, AsciiMetadataValue::from_static("1"));
+        }
     }
 
     pub fn monitor(&self) -> &Monitor {

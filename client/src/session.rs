@@ -64,7 +64,8 @@ impl Session {
             // The cluster keeps leases and subscriptions by client id, and ends them together.
             (Some(id), number) => format!("{id}@{number}"),
         };
-        let metadata = headers(&client_id, &options);
+        let mut metadata = headers(&client_id, &options);
+        connections.add_name_rules(&mut metadata);
         Arc::new(Self {
             usual_headers: call_headers(&metadata, options.request_timeout),
             metadata,

@@ -22,6 +22,8 @@ pub(crate) fn client_config(
     identity: Option<&Identity>,
 ) -> Result<Option<Arc<rustls::ClientConfig>>, TlsSetupError> {
     let refuse = |reason: String| TlsSetupError { reason };
+    let unmarked =
+        |pem| ledgermq_common::input::unmarked(pem).map_err(|error| refuse(format!("the PEM {error}")));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let builder = rustls::ClientConfig::builder_with_provider(provider)
@@ -37,7 +39,7 @@ pub(crate) fn client_config(
         }
         TlsMode::Verified { authorities_pem } => {
             let mut roots = RootCertStore::empty();
-            for certificate in CertificateDer::pem_slice_iter(authorities_pem) {
+            for certificate in CertificateDer::pem_slice_iter(&unmarked(authorities_pem)?) {
                 let certificate = certificate.map_err(|error| refuse(error.to_string()))?;
                 roots.add(certificate).map_err(|error| refuse(error.to_string()))?;
             }
@@ -50,14 +52,14 @@ pub(crate) fn client_config(
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(Identity { chain_pem, key_pem }) => {
-            let chain = CertificateDer::pem_slice_iter(chain_pem)
+            let chain = CertificateDer::pem_slice_iter(&unmarked(chain_pem)?)
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(|error| refuse(format!("the client certificate chain is invalid: {error}")))?;
             if chain.is_empty() {
                 return Err(refuse("the client certificate chain contains no certificate".to_owned()));
             }
             // The parser's error may quote the key.
-            let key = PrivateKeyDer::from_pem_slice(key_pem)
+            let key = PrivateKeyDer::from_pem_slice(&unmarked(key_pem)?)
                 .map_err(|_| refuse("the client key is not an unencrypted private key in PEM".to_owned()))?;
             builder.with_client_auth_cert(chain, key).map_err(|error| {
                 refuse(format!("the client key cannot be used with its certificate: {error}"))

@@ -1,4 +1,4 @@
-//! The example of `docs/start/rocketmq.md` for the official Rust SDK. It needs `ledgermq dev` and the topic `orders`.
+//! The example of `docs/reference/sdk-examples.md` for the official Rust SDK. It needs `ledgermq dev` and the topic `orders`.
 
 use rocketmq::conf::{ClientOption, ProducerOption, SimpleConsumerOption};
 use rocketmq::model::common::{FilterExpression, FilterType};

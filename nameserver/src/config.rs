@@ -65,8 +65,7 @@ pub struct RegistrySection {
     /// A registration expires if it is not renewed for this long. Leaders renew every 3 s.
     pub expiry_ms: u64,
     /// Reject registrations of brokers that authenticate with neither `access.key_file` nor `peer_tls`. If
-    /// false, they are accepted unless they conflict with an authenticated broker's registration; older
-    /// releases require this.
+    /// false, they are accepted unless they conflict with an authenticated broker's registration.
     pub require_authentication: bool,
 }
 

@@ -38,6 +38,10 @@ pub mod send_fields;
 /// result. Its value is ignored.
 pub const REPORT_OUTAGES_HEADER: &str = "x-ledgermq-report-outages";
 
+/// Request header of the Rust SDK: topics and consumer groups may also have the names that Kafka allows for topics. Its
+/// value is ignored.
+pub const KAFKA_NAMES_HEADER: &str = "x-ledgermq-kafka-names";
+
 /// Trailer of a receive: the broker group that stores the messages, if it is not the one that the request named.
 pub const BROKER_GROUP_TRAILER: &str = "x-ledgermq-broker-group";
 

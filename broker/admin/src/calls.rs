@@ -14,7 +14,7 @@ use prost::DecodeError;
 
 use crate::kafka::partition_groups;
 use crate::node::{BackupStream, DrainAction};
-use crate::on_call::{decode, purge, search, skip};
+use crate::on_call::{decode, purge, search, skip, tail};
 use crate::topics::{self, lite_topics, retention, spread, topic_config};
 use crate::{
     AdminRequest, AdminService, Error, Result, audit, consumer_groups, cuts, messages, monitoring, mqtt,
@@ -65,6 +65,7 @@ macro_rules! admin_calls {
         search_messages(SearchMessagesRequest) -> MessageSearchPage { plain search::search }
         show_message_count(ShowMessageCountRequest) -> MessageCount { plain search::count }
         show_decoded_message(ShowDecodedMessageRequest) -> DecodedMessage { plain decode::show }
+        tail_messages(TailMessagesRequest) -> TailPage { plain tail::page }
         why(WhyRequest) -> WhyResponse { plain messages::why }
         trace_message(TraceMessageRequest) -> TraceMessageResponse { plain messages::trace }
 

@@ -207,6 +207,7 @@ outcomes! {
     Retention(wire::RetentionPart),
     ScannedBodies(wire::ScannedBodies),
     Skipped(wire::SkippedInQueue),
+    Tail(wire::TailPart),
     Trace(wire::TraceMessageResponse),
     TransactionConflicts(wire::ListTransactionConflictsResponse),
     TransactionResolved(wire::ResolveTransactionResponse),

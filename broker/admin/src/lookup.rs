@@ -30,12 +30,18 @@ pub async fn consumer_group_exists(cluster: &Cluster, name: &str) -> Result<bool
 /// Passes if the topic exists or may be created.
 pub(crate) async fn check_topic(cluster: &Cluster, name: &str) -> Result<()> {
     let Err(invalid) = new_topic_name(name) else { return Ok(()) };
+    if cluster.context().names.topic(name).is_ok() {
+        return Ok(());
+    }
     if describe(cluster, &topic_name(name)?).await?.is_empty() { Err(invalid) } else { Ok(()) }
 }
 
 /// Passes if the consumer group exists or may be created.
 pub(crate) async fn check_consumer_group(cluster: &Cluster, name: &str) -> Result<()> {
     let Err(invalid) = rocketmq_names::check_consumer_group(name) else { return Ok(()) };
+    if cluster.context().names.consumer_group(name).is_ok() {
+        return Ok(());
+    }
     if ConsumerGroupName::parse(name).is_ok() && consumer_group_exists(cluster, name).await? {
         return Ok(());
     }

@@ -1,5 +1,5 @@
-//! The admin API creates only names that RocketMQ allows, although the core accepts more (ADR 0052). A request may
-//! name any topic or consumer group that exists.
+//! The admin API creates only names that the caller's rules allow, although the core accepts more (ADR 0052). A
+//! request may name any topic or consumer group that exists.
 
 use ledgermq_common::{TopicName, rocketmq_names};
 use ledgermq_edge::request::Refused;

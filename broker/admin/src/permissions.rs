@@ -86,6 +86,7 @@ permissions! {
     };
     SearchMessagesRequest: |it| BrowseTopic(&it.topic);
     ShowMessageCountRequest: |it| InspectTopic(&it.topic);
+    TailMessagesRequest: |it| BrowseTopic(&it.topic);
     ShowDecodedMessageRequest: |it| BrowseTopic(&it.topic);
     WhyRequest: |it| BrowseTopic(&it.topic);
     // A cursor can point to a message of any topic.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ledgermq_common::audit::{AuditEvent, Fields};
 use ledgermq_common::quota::{InvalidQuota, QuotaKey, Scope};
-use ledgermq_common::{features, rocketmq_names};
+use ledgermq_common::{NameRules, features};
 use ledgermq_edge::policy::quotas::wire::{read_key, read_limits, write};
 use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin as wire;
@@ -81,7 +81,9 @@ fn checked_key(quota: &wire::Quota) -> Result<QuotaKey> {
         }
         Scope::User => ledgermq_access::principal::check_principal(&key.name)?,
         Scope::Topic => drop(topic_name(&key.name)?),
-        Scope::Group => rocketmq_names::check_consumer_group(&key.name)
+        Scope::Group => NameRules::RocketMqOrKafka
+            .consumer_group(&key.name)
+            .map(drop)
             .map_err(|error| Error::invalid_argument(error.to_string()))?,
     }
     Ok(key)

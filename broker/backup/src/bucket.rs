@@ -63,8 +63,8 @@ fn client_in(
     let mut options =
         ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(!access.endpoint.is_empty());
     if !access.ca.is_empty() {
-        let pem =
-            std::fs::read(&access.ca).map_err(|error| invalid("ca", &format!("{}: {error}", access.ca)))?;
+        let pem = ledgermq_common::input::read_pem_file(&access.ca)
+            .map_err(|error| invalid("ca", &format!("{}: {error}", access.ca)))?;
         let certificates = Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty());
         let certificates =
             certificates.ok_or_else(|| invalid("ca", &format!("{} has no PEM certificate", access.ca)))?;
@@ -186,7 +186,8 @@ impl Source {
             Self::Environment => credential("the environment", |name| Ok(std::env::var(name).ok())),
             Self::File(path) => {
                 let name = path.display().to_string();
-                let text = std::fs::read_to_string(path).map_err(|error| format!("{name}: {error}"))?;
+                let text = ledgermq_common::input::read_secret_file(path)
+                    .map_err(|error| format!("{name}: {error}"))?;
                 credential(&name, |key| value_in(&text, key))
             }
         }

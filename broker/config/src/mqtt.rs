@@ -24,8 +24,8 @@ pub struct MqttSection {
     /// Maximum time for which a session outlives its connection, and the time for persistent sessions of MQTT
     /// 3.1.1. 4294967295 means forever.
     pub session_expiry_max_s: u32,
-    /// Maximum estimated memory of all sessions, on each replica of the broker group with the lowest id. A session
-    /// with one subscription counts about 1,200 bytes. The value of that group's leader applies, from feature level 4.
+    /// Maximum estimated memory of all sessions, on each replica of the home group. A session
+    /// with one subscription counts about 1,200 bytes. The value of that group's leader applies.
     pub sessions_memory_bytes: u64,
     /// Origins of the web pages that may connect over WebSocket, such as `https://app.example.com`, or `*`.
     /// Pages on `localhost` always may, and all pages may if `access.mode` is `enforcing` and there is no

@@ -15,3 +15,6 @@ pub mod process;
 pub use config::BrokerConfig;
 pub use ledgermq_broker_config as config;
 pub use process::{Broker, BrokerAddrs, RunError, Stage, StartError, run, run_from};
+
+/// Whether the compiler has optimised the broker.
+pub const IS_OPTIMISED: bool = !matches!(env!("LEDGERMQ_OPT_LEVEL").as_bytes(), b"0");

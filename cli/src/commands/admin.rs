@@ -35,6 +35,14 @@ use crate::table::table;
 #[derive(Debug, Args)]
 pub struct AdminArgs {
     #[command(flatten)]
+    pub options: AdminOptions,
+    #[command(subcommand)]
+    pub area: Area,
+}
+
+#[derive(Debug, Args)]
+pub struct AdminOptions {
+    #[command(flatten)]
     connection: ConnectionArgs,
     /// Print JSON instead of tables.
     #[arg(long, global = true)]
@@ -42,12 +50,10 @@ pub struct AdminArgs {
     /// Skip confirmation prompts. Without a terminal, the command never prompts.
     #[arg(short = 'y', long, global = true)]
     yes: bool,
-    #[command(subcommand)]
-    area: Area,
 }
 
 #[derive(Debug, Subcommand)]
-enum Area {
+pub enum Area {
     /// Manage topics: create, list, show, update, delete.
     #[command(subcommand)]
     Topic(TopicCommand),
@@ -118,7 +124,7 @@ enum Area {
 }
 
 #[derive(Debug, Subcommand)]
-enum TopicCommand {
+pub enum TopicCommand {
     /// Create a topic in all broker groups, or in the specified broker groups.
     Create {
         name: String,
@@ -165,7 +171,7 @@ enum TopicCommand {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum TopicType {
+pub enum TopicType {
     Normal,
     Fifo,
     Delay,
@@ -174,8 +180,8 @@ enum TopicType {
     Priority,
 }
 
-pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
-    if let Area::Audit(audit) = &arguments.area
+pub async fn run(AdminArgs { options: arguments, area }: AdminArgs) -> anyhow::Result<ExitCode> {
+    if let Area::Audit(audit) = &area
         && let Some(result) = audit.run_offline()
     {
         let (text, value) = result?;
@@ -184,7 +190,7 @@ pub async fn run(arguments: AdminArgs) -> anyhow::Result<ExitCode> {
     }
     let client = arguments.connection.connect().await?;
     let admin = client.admin();
-    let (text, value) = match arguments.area {
+    let (text, value) = match area {
         Area::Topic(command) => topic(&admin, command, arguments.yes).await?,
         Area::Transaction(command) => transaction(&admin, command).await?,
         Area::Group(command) => admin_groups::run(&admin, command, arguments.yes).await?,

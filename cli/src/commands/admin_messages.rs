@@ -228,7 +228,7 @@ async fn get(
     Ok((text, Value::Array(values)))
 }
 
-fn of_file(Decoded { format, schema, json, problem }: Decoded) -> wire::DecodedMessage {
+pub fn of_file(Decoded { format, schema, json, problem }: Decoded) -> wire::DecodedMessage {
     wire::DecodedMessage { message: None, format: format.to_owned(), schema, json, problem }
 }
 

@@ -20,7 +20,10 @@ pub fn run(arguments: &BrokerArgs, matches: Option<&ArgMatches>) -> anyhow::Resu
     ledgermq_common::crash::end_process_on_panic();
     let supervisor = Arc::new(Supervisor::of_this_process());
     ledgermq_broker::run_from(config, arguments.settings.config.as_deref(), &|stage| match stage {
-        Stage::Serving => supervisor.ready("serving"),
+        Stage::Serving => {
+            super::build_notice::log();
+            supervisor.ready("serving");
+        }
         Stage::Stopping => supervisor.stopping(),
     })?;
     Ok(ExitCode::SUCCESS)

@@ -12,6 +12,7 @@ use ledgermq_common::config::{
 use ledgermq_gateway::GatewayConfig;
 use ledgermq_nameserver::NameserverConfig;
 
+use super::new_cluster;
 use crate::output;
 use crate::settings::{BROKER_ENV_PREFIX, GATEWAY_ENV_PREFIX, NAMESERVER_ENV_PREFIX};
 
@@ -20,6 +21,12 @@ const NAMESERVER_PORT: &str = ":9876";
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
+    /// Write the files of a new cluster with users, TLS and all protocols: a folder for each node, and a context.
+    ///
+    /// It overwrites nothing, and does not select the context.
+    New(new_cluster::NewArgs),
+    /// Issue a certificate from the authority of `config new`, for a new node or to renew one.
+    Certificate(new_cluster::CertificateArgs),
     /// Validate a configuration file and open its key and certificate files, as the process does at startup.
     /// Environment variables are ignored.
     Check(CheckArgs),
@@ -50,6 +57,8 @@ pub enum Process {
 
 pub fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
     match command {
+        ConfigCommand::New(arguments) => new_cluster::create(arguments)?,
+        ConfigCommand::Certificate(arguments) => new_cluster::issue(arguments)?,
         ConfigCommand::Check(arguments) => {
             let kinds = usable_as(arguments)?;
             let mut warnings = BTreeSet::new();

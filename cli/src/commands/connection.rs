@@ -3,41 +3,47 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
-use futures_util::future::BoxFuture;
-use ledgermq_client::{BearerToken, Client, ClientOptions, ConnectError, Credentials, TlsMode};
-use ledgermq_common::input;
+use ledgermq_client::{
+    AccessPoints, BearerToken, Client, ClientOptions, ConnectError, Credentials, ErrorKind, TlsMode,
+};
+use ledgermq_common::config::text::decode;
+use ledgermq_common::input::{self, BYTE_ORDER_MARK};
 use ledgermq_common::times::length_of;
+use ledgermq_proto::admin::ShowPermissionsRequest;
 use tokio::time::timeout;
 
+use super::endpoint::{Endpoint, check_plaintext};
 use super::time_args::length_ms;
+use crate::contexts::{Context, Contexts};
 use crate::output;
 
 /// After so long without an answer the person who waits is told why.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 const TOKEN_READ_INTERVAL: Duration = Duration::from_secs(1);
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:8081";
 const CONNECTION: &str = "Connection";
 const SECRET_KEY: &str = "LEDGERMQ_SECRET_KEY";
 
 /// Connection options, accepted before or after the subcommand.
 #[derive(Debug, Clone, Args)]
 pub struct ConnectionArgs {
-    /// `host:port` of a nameserver or broker, or several separated by `;`.
-    #[arg(
-        long,
-        global = true,
-        env = "LEDGERMQ_ENDPOINT",
-        default_value = "127.0.0.1:8081",
-        value_name = "ACCESS POINTS",
-        help_heading = CONNECTION
-    )]
-    pub endpoint: String,
+    /// `host:port` of a nameserver or broker, or several separated by `;`. With `https://`, TLS is used. It overrides
+    /// the selected context, including its credentials. Default: that context, or else 127.0.0.1:8081.
+    #[arg(long, global = true, env = "LEDGERMQ_ENDPOINT", value_name = "ACCESS POINTS", help_heading = CONNECTION)]
+    endpoint: Option<String>,
+    /// Take the endpoint, the authority and the user from this context. Default: LEDGERMQ_CONTEXT, or else the
+    /// selected context.
+    #[arg(long, global = true, value_name = "NAME", help_heading = CONNECTION)]
+    context: Option<String>,
     /// Use TLS. Without --tls-ca the server certificate is not verified.
     #[arg(long, global = true, help_heading = CONNECTION)]
     tls: bool,
     /// Use TLS and verify the server certificate against the CA certificates in this PEM file.
-    #[arg(long, global = true, value_name = "FILE", help_heading = CONNECTION)]
+    #[arg(long, global = true, env = "LEDGERMQ_TLS_CA", value_name = "FILE", help_heading = CONNECTION)]
     tls_ca: Option<PathBuf>,
     /// PEM file of a client certificate, which identifies the caller unless it has a user or a token. Implies --tls.
     #[arg(long, global = true, env = "LEDGERMQ_TLS_CERT", requires = "tls_key", value_name = "FILE", help_heading = CONNECTION)]
@@ -78,65 +84,172 @@ pub struct ConnectionArgs {
 }
 
 impl ConnectionArgs {
-    /// For a command that opens connections of its own.
-    pub fn options(&self) -> anyhow::Result<ClientOptions> {
-        anyhow::ensure!(
-            self.token_file.is_none() && self.tls_cert.is_none(),
-            "this command supports neither --token-file nor --tls-cert; use --access-key"
-        );
-        self.basic_options()
-    }
-
-    /// Fails at once if the options are invalid. The future connects.
-    pub fn connecting(&self) -> anyhow::Result<BoxFuture<'_, anyhow::Result<Client>>> {
-        let options = self.basic_options()?;
-        if self.token_file.is_none() && self.tls_cert.is_none() {
-            // Unlike the builder, this accepts a timeout of 0.
-            return Ok(Box::pin(async { Ok(Client::connect(&self.endpoint, options).await?) }));
-        }
-        let has_user = options.credentials.is_some();
-        let mut builder = Client::builder(&self.endpoint).options(options);
-        if let (Some(chain), Some(key)) = (&self.tls_cert, &self.tls_key) {
-            let read = |flag, path: &PathBuf| {
-                input::read_file(path, input::PEM_BYTES_MAX)
-                    .with_context(|| format!("cannot read {flag} {}", path.display()))
-            };
-            builder = builder.client_certificate(read("--tls-cert", chain)?, read("--tls-key", key)?);
-        }
-        if let Some(path) = &self.token_file {
-            anyhow::ensure!(!has_user, "both --access-key and --token-file are set; use one of them");
-            builder = builder.bearer_token(follow_token(path)?);
-        }
-        Ok(Box::pin(async { Ok(builder.connect().await?) }))
-    }
-
-    fn basic_options(&self) -> anyhow::Result<ClientOptions> {
-        let tls = match (&self.tls_ca, self.tls || self.tls_cert.is_some()) {
-            (Some(path), _) => TlsMode::Verified {
-                authorities_pem: input::read_file(path, input::PEM_BYTES_MAX)
-                    .with_context(|| format!("cannot read --tls-ca {}", path.display()))?,
+    /// Combines the options with their context, and reads their files.
+    pub fn target(&self) -> anyhow::Result<Target> {
+        let base = match (&self.endpoint, &self.context) {
+            (Some(_), Some(name)) => bail!(
+                "both --context {name} and an endpoint (--endpoint or LEDGERMQ_ENDPOINT) are set; use one of them"
+            ),
+            (Some(endpoint), None) => Context { endpoint: endpoint.clone(), ..Context::default() },
+            (None, name) => match name.clone().map_or_else(Contexts::current, |name| Ok(Some(name)))? {
+                Some(name) => Contexts::of_this_user()?.read(&name)?,
+                None => Context { endpoint: DEFAULT_ENDPOINT.to_owned(), ..Context::default() },
             },
-            (None, true) => TlsMode::Unverified,
-            (None, false) => TlsMode::Plaintext,
         };
-        Ok(ClientOptions {
-            tls,
-            namespace: self.namespace.clone(),
-            credentials: self.credentials()?,
-            total_deadline: Duration::from_millis(self.timeout_ms),
-            ..ClientOptions::default()
+        Target::new(&self.applied_to(base)?, &self.namespace, self.timeout_ms)
+    }
+
+    /// For `context add`.
+    pub fn as_context(&self) -> anyhow::Result<Context> {
+        ensure!(self.context.is_none(), "`context add` takes the name as its argument; remove --context");
+        let endpoint = self.endpoint.clone().context("a context needs --endpoint")?;
+        let mut context = self.applied_to(Context { endpoint, ..Context::default() })?;
+        for path in
+            [&mut context.token_file, &mut context.tls_cert, &mut context.tls_key].into_iter().flatten()
+        {
+            *path = std::path::absolute(&path)?;
+            ensure!(
+                path.is_file(),
+                "{} is not a regular file, so a context cannot refer to it",
+                path.display()
+            );
+        }
+        let has_certificate = |pem: &String| pem.contains("-----BEGIN CERTIFICATE-----");
+        ensure!(context.authority.iter().all(has_certificate), "--tls-ca contains no PEM certificate");
+        Target::new(&context, "", 0)?;
+        Ok(context)
+    }
+
+    /// A user, a token or a certificate among the options replaces the user and the token of the context.
+    fn applied_to(&self, mut context: Context) -> anyhow::Result<Context> {
+        context.tls |= self.tls;
+        if let Some(path) = &self.tls_ca {
+            let pem = input::read_pem_file(path)
+                .with_context(|| format!("cannot read --tls-ca {}", path.display()))?;
+            context.authority = Some(String::from_utf8_lossy(&pem).into_owned());
+        }
+        let user = self.access_key.clone().filter(|user| !user.is_empty());
+        if user.is_some() || self.token_file.is_some() || self.tls_cert.is_some() {
+            let secret_key = user.as_ref().map(|user| read_secret_key(user, self.secret_key_file.as_deref()));
+            (context.secret_key, context.access_key) = (secret_key.transpose()?, user);
+            context.token_file.clone_from(&self.token_file);
+        } else if let (Some(user), Some(path)) = (&context.access_key, &self.secret_key_file) {
+            context.secret_key = Some(read_secret_key(user, Some(path))?);
+        }
+        if self.tls_cert.is_some() {
+            (context.tls_cert, context.tls_key) = (self.tls_cert.clone(), self.tls_key.clone());
+        }
+        Ok(context)
+    }
+
+    pub async fn connect(&self) -> anyhow::Result<Client> {
+        self.target()?.connect().await
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Encryption {
+    Off,
+    Unverified,
+    OwnAuthority,
+    SystemAuthorities,
+}
+
+impl Encryption {
+    pub fn of(context: &Context) -> anyhow::Result<Self> {
+        let encryption = match (&context.authority, Endpoint::parse(&context.endpoint)?.uses_tls) {
+            (authority, Some(false)) if authority.is_some() || context.tls || context.tls_cert.is_some() => {
+                bail!(
+                    "the endpoint {} has a scheme without TLS; use https://, or remove the TLS options",
+                    context.endpoint
+                )
+            }
+            (Some(_), _) => Self::OwnAuthority,
+            (None, _) if context.tls => Self::Unverified,
+            (None, Some(true)) => Self::SystemAuthorities,
+            (None, _) if context.tls_cert.is_some() => Self::Unverified,
+            (None, _) => Self::Off,
+        };
+        Ok(encryption)
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Unverified => "unverified",
+            Self::OwnAuthority => "own authority",
+            Self::SystemAuthorities => "system authorities",
+        }
+    }
+}
+
+/// A cluster, and everything that is needed to connect to it.
+pub struct Target {
+    pub access_points: AccessPoints,
+    options: ClientOptions,
+    /// The chain and its key.
+    certificate: Option<(Vec<u8>, Vec<u8>)>,
+    token: Option<(BearerToken, PathBuf)>,
+    /// The secret key as releases before 0.6.0 read it, if its file has a byte-order mark.
+    marked_secret_key: Option<String>,
+}
+
+impl Target {
+    fn new(context: &Context, namespace: &str, timeout_ms: u64) -> anyhow::Result<Self> {
+        let tls = match Encryption::of(context)? {
+            Encryption::Off => TlsMode::Plaintext,
+            Encryption::Unverified => TlsMode::Unverified,
+            Encryption::OwnAuthority => TlsMode::Verified {
+                authorities_pem: context.authority.clone().unwrap_or_default().into_bytes(),
+            },
+            Encryption::SystemAuthorities => TlsMode::Verified { authorities_pem: system_authorities()? },
+        };
+        let credentials = match (&context.access_key, &context.secret_key) {
+            (Some(user), Some(secret_key)) => Some(credentials(user.clone(), secret_key)),
+            (None, None) => None,
+            _ => bail!("the context needs both access_key and secret_key, or neither"),
+        };
+        let read = |flag, path: &PathBuf| {
+            input::read_pem_file(path).with_context(|| format!("cannot read {flag} {}", path.display()))
+        };
+        let certificate = match (&context.tls_cert, &context.tls_key) {
+            (Some(chain), Some(key)) => Some((read("--tls-cert", chain)?, read("--tls-key", key)?)),
+            (None, None) => None,
+            _ => bail!("the context needs both tls_cert and tls_key, or neither"),
+        };
+        let has_both = credentials.is_some() && context.token_file.is_some();
+        ensure!(!has_both, "both --access-key and --token-file are set; use one of them");
+        let token =
+            context.token_file.as_ref().map(|path| read_token(path).map(|token| (token, path.clone())));
+        let (namespace, total_deadline) = (namespace.to_owned(), Duration::from_millis(timeout_ms));
+        Ok(Self {
+            access_points: Endpoint::parse(&context.endpoint)?.access_points.parse()?,
+            options: ClientOptions {
+                tls,
+                namespace,
+                credentials,
+                total_deadline,
+                ..ClientOptions::default()
+            },
+            certificate,
+            token: token.transpose()?,
+            marked_secret_key: context.secret_key.clone().filter(|key| key.starts_with(BYTE_ORDER_MARK)),
         })
     }
 
-    fn credentials(&self) -> anyhow::Result<Option<Credentials>> {
-        let access_key = self.access_key.clone().filter(|user| !user.is_empty());
-        read_credentials(access_key, self.secret_key_file.as_deref())
+    /// For a command that opens connections of its own.
+    pub fn options(&self) -> anyhow::Result<ClientOptions> {
+        ensure!(
+            self.token.is_none() && self.certificate.is_none(),
+            "this command supports neither --token-file nor --tls-cert; use --access-key"
+        );
+        Ok(self.options.clone())
     }
 
     /// A cluster that is being started refuses connections for a while, and scripts rely on it that this is
     /// waited for. A person learns at once what is waited for.
     pub async fn connect(&self) -> anyhow::Result<Client> {
-        let (options, mut connecting) = (self.basic_options()?, self.connecting()?);
+        let mut connecting = Box::pin(self.connect_silently());
         if let Ok(connected) = timeout(SILENCE_MAX, &mut connecting).await {
             return connected;
         }
@@ -144,35 +257,91 @@ impl ConnectionArgs {
             total_deadline: Duration::ZERO,
             connect_timeout: SILENCE_MAX,
             namespace: String::new(),
-            ..options
+            ..self.options.clone()
         };
-        if let Err(ConnectError::NoAnswer(error)) = Client::connect(&self.endpoint, one_try).await {
-            let within = length_of(self.timeout_ms);
-            output::note(format_args!(
-                "{}; the server may be starting, retrying for up to {within} (--timeout)",
-                error.last
-            ));
+        if let Err(ConnectError::NoAnswer(error)) =
+            Client::connect(&self.access_points.to_string(), one_try).await
+        {
+            if let Some(remedy) =
+                remedy_for_certificate(&error.last).filter(|_| self.access_points.iter().len() == 1)
+            {
+                bail!("{}; {remedy}", error.last);
+            }
+            let within =
+                length_of(u64::try_from(self.options.total_deadline.as_millis()).unwrap_or(u64::MAX));
+            let reason = remedy_for_certificate(&error.last).unwrap_or("the server may be starting");
+            output::note(format_args!("{}; {reason}, retrying for up to {within} (--timeout)", error.last));
         }
         connecting.await
     }
+
+    pub async fn connect_silently(&self) -> anyhow::Result<Client> {
+        let mut client = self.open(self.options.clone()).await?;
+        if matches!(self.options.tls, TlsMode::Plaintext) {
+            check_plaintext(&self.access_points).await?;
+        }
+        // A broker before 0.6.0 may know the user's secret key only with the mark.
+        if let (Some(secret_key), Some(user)) = (self.marked_secret_key.clone(), &self.options.credentials) {
+            let is_unknown = match client.admin().show_permissions(ShowPermissionsRequest::default()).await {
+                Ok(shown) => shown.user.is_empty() && shown.access_mode != "disabled",
+                Err(error) => ledgermq_client::Error::from(error).kind() == ErrorKind::Unauthenticated,
+            };
+            if is_unknown {
+                let credentials = Some(Credentials { access_key: user.access_key.clone(), secret_key });
+                client = self.open(ClientOptions { credentials, ..self.options.clone() }).await?;
+            }
+        }
+        client.allow_kafka_names();
+        Ok(client)
+    }
+
+    async fn open(&self, options: ClientOptions) -> anyhow::Result<Client> {
+        if self.token.is_none() && self.certificate.is_none() {
+            // Unlike the builder, this accepts a timeout of 0.
+            return Ok(Client::connect(&self.access_points.to_string(), options).await?);
+        }
+        let mut builder = Client::builder(self.access_points.to_string()).options(options);
+        if let Some((chain, key)) = self.certificate.clone() {
+            builder = builder.client_certificate(chain, key);
+        }
+        if let Some((token, path)) = self.token.clone() {
+            follow_token(token.clone(), path);
+            builder = builder.bearer_token(token);
+        }
+        Ok(builder.connect().await?)
+    }
+}
+
+fn remedy_for_certificate(failure: &str) -> Option<&'static str> {
+    failure.contains("invalid peer certificate").then_some(
+        "check that --tls-ca or the context has the cluster's authority, and that the certificate has this host name",
+    )
+}
+
+fn system_authorities() -> anyhow::Result<Vec<u8>> {
+    let found = rustls_native_certs::load_native_certs().certs;
+    ensure!(!found.is_empty(), "this machine has no certificate authorities; add --tls-ca FILE");
+    let block =
+        |der| format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64.encode(der));
+    Ok(found.iter().map(block).collect::<String>().into_bytes())
+}
+
+fn read_token(path: &Path) -> anyhow::Result<BearerToken> {
+    let unusable = || format!("cannot use --token-file {}", path.display());
+    BearerToken::new(&input::read_secret_file(path).with_context(unusable)?).with_context(unusable)
 }
 
 /// A file that is being rewritten leaves the previous token in place, whose expiry is then reported.
-fn follow_token(path: &Path) -> anyhow::Result<BearerToken> {
-    let unusable = || format!("cannot use --token-file {}", path.display());
-    let token =
-        BearerToken::new(&input::read_secret_file(path).with_context(unusable)?).with_context(unusable)?;
-    let (renewed, path) = (token.clone(), path.to_owned());
+fn follow_token(token: BearerToken, path: PathBuf) {
     // A pipe can be read only once.
     if path.is_file() {
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(TOKEN_READ_INTERVAL).await;
-                drop(input::read_secret_file(&path).map(|text| renewed.set(&text)));
+                drop(input::read_secret_file(&path).map(|text| token.set(&text)));
             }
         });
     }
-    Ok(token)
 }
 
 /// The secret is in the file, or else in the environment.
@@ -181,15 +350,23 @@ pub fn read_credentials(
     file: Option<&Path>,
 ) -> anyhow::Result<Option<Credentials>> {
     let Some(access_key) = access_key else { return Ok(None) };
-    let secret_key = match file {
-        Some(path) => input::read_secret_file(path).with_context(|| {
-            format!("cannot read the secret key of user {access_key} from {}", path.display())
-        })?,
-        None => std::env::var(SECRET_KEY).map_err(|_| {
-            anyhow::anyhow!(
-                "--access-key {access_key} requires a secret key: set --secret-key-file or {SECRET_KEY}"
-            )
-        })?,
+    let secret_key = read_secret_key(&access_key, file)?;
+    Ok(Some(credentials(access_key, &secret_key)))
+}
+
+fn credentials(access_key: String, secret_key: &str) -> Credentials {
+    Credentials { access_key, secret_key: secret_key.trim_start_matches(BYTE_ORDER_MARK).trim().to_owned() }
+}
+
+/// The result keeps the byte-order mark of UTF-8, for [`Target::marked_secret_key`].
+fn read_secret_key(user: &str, file: Option<&Path>) -> anyhow::Result<String> {
+    let Some(path) = file else {
+        let missing =
+            format!("--access-key {user} requires a secret key: set --secret-key-file or {SECRET_KEY}");
+        return std::env::var(SECRET_KEY).ok().map(|key| key.trim().to_owned()).context(missing);
     };
-    Ok(Some(Credentials { access_key, secret_key: secret_key.trim().to_owned() }))
+    let unreadable = || format!("cannot read the secret key of user {user} from {}", path.display());
+    let content = input::read_file(path, input::SECRET_BYTES_MAX).with_context(unreadable)?;
+    let mark = if content.starts_with(BYTE_ORDER_MARK.as_bytes()) { BYTE_ORDER_MARK } else { "" };
+    Ok(format!("{mark}{}", decode(&content).with_context(unreadable)?).trim().to_owned())
 }

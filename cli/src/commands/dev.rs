@@ -57,6 +57,7 @@ pub async fn run(arguments: DevArgs) -> anyhow::Result<ExitCode> {
     if let Some(ready) = ready {
         ready?;
         output::line(welcome(&cluster, gateway.as_ref())?)?;
+        super::build_notice::print();
         let mut restarted: BTreeMap<Member, Instant> = BTreeMap::new();
         let mut gateway_started = Instant::now();
         loop {
@@ -155,7 +156,7 @@ fn welcome(cluster: &Cluster, gateway: Option<&LocalGateway>) -> anyhow::Result<
          CLI      ledgermq send --endpoint {point} --topic demo --body hello && \
          ledgermq receive --endpoint {point} --topic demo --group readers\n\
          \n\
-         Topics and replicas: ledgermq admin --endpoint '{brokers}' cluster status\n\
+         Topics and replicas: ledgermq cluster status --endpoint '{brokers}'\n\
          Ctrl-C stops it.",
         other_web = other_web.join(", "),
         kafka = cluster.kafka_bootstrap()?,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use console::{Term, measure_text_width};
-use ledgermq_client::{AccessPoint, AccessPoints, AdminError};
+use ledgermq_client::{AccessPoint, AdminError};
 use ledgermq_common::printable;
 use ledgermq_proto::admin::{self as wire, Finding, HealthReport, Severity};
 use serde_json::{Value, json};
@@ -61,9 +61,8 @@ pub async fn run(arguments: DoctorArgs) -> anyhow::Result<ExitCode> {
 /// The report with a summary of the cluster, or the obstacles.
 async fn examine(connection: &ConnectionArgs) -> Result<(HealthReport, String), Vec<Finding>> {
     let invalid = |error: String| vec![obstacle("invalid_options", error, "See `ledgermq doctor --help`.")];
-    let access_points =
-        connection.endpoint.parse::<AccessPoints>().map_err(|error| invalid(error.to_string()))?;
-    let connecting = connection.connecting().map_err(|error| invalid(format!("{error:#}")))?;
+    let target = connection.target().map_err(|error| invalid(format!("{error:#}")))?;
+    let access_points = &target.access_points;
     let probes: JoinSet<_> = access_points.iter().cloned().map(probe).collect();
     let mut closed: Vec<Finding> = probes.join_all().await.into_iter().flatten().collect();
     closed.sort_by(|a, b| a.message.cmp(&b.message));
@@ -75,7 +74,7 @@ async fn examine(connection: &ConnectionArgs) -> Result<(HealthReport, String), 
                       --tls-ca if, and only if, that port uses TLS. A nameserver needs a running broker.";
         vec![obstacle("no_response", format!("The port is open, but {error}"), remedy)]
     };
-    let client = connecting.await;
+    let client = target.connect_silently().await;
     let admin = client.map_err(|error| no_response(error.to_string()))?.admin();
     let (report, status) = tokio::join!(
         admin.check_health(wire::CheckHealthRequest::default()),

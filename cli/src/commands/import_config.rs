@@ -61,7 +61,9 @@ pub async fn run(arguments: ImportConfigArgs) -> anyhow::Result<ExitCode> {
     }
     let admin = if arguments.dry_run { None } else { Some(arguments.connection.connect().await?.admin()) };
     let remoting = match &arguments.to {
-        Some(name_servers) => Some(Cluster::new(name_servers, arguments.connection.options()?.credentials)),
+        Some(name_servers) => {
+            Some(Cluster::new(name_servers, arguments.connection.target()?.options()?.credentials))
+        }
         None => {
             plan.omit_switches();
             None

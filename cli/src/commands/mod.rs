@@ -1,6 +1,7 @@
 //! The subcommands, one file each.
 
 mod admin;
+mod admin_areas;
 mod admin_audit;
 mod admin_backup;
 mod admin_clients;
@@ -33,12 +34,15 @@ mod bench;
 mod body;
 mod broker;
 mod bucket_args;
+mod build_notice;
 mod config;
 mod connection;
+mod context;
 mod delivery_ends;
 mod demo;
 mod dev;
 mod doctor;
+mod endpoint;
 mod export;
 #[cfg(feature = "chaos")]
 mod faultfs;
@@ -49,12 +53,15 @@ mod init;
 mod latest;
 mod local_path;
 mod nameserver;
+mod new_cluster;
 mod receive;
 mod recover;
 mod relay;
 mod restore;
 mod send;
+mod send_lines;
 mod shell_help;
+mod tail;
 mod top;
 mod transaction;
 
@@ -95,7 +102,7 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Show a live view of health, rates, leaders, the busiest topics and consumer lag.
     Top(top::TopArgs),
-    /// Validate a configuration file, or print the defaults or the configuration reference.
+    /// Write the files of a secured cluster, validate a configuration file, or print the defaults.
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Run a local development cluster with one nameserver and three brokers.
@@ -110,7 +117,12 @@ enum Command {
     #[command(hide = true)]
     #[cfg(feature = "chaos")]
     Faultfs(faultfs::FaultfsArgs),
-    /// Manage topics, consumer groups, dead letters, users and the cluster; query messages.
+    /// Remember the address, the authority and the user of a cluster.
+    #[command(subcommand)]
+    Context(context::ContextCommand),
+    #[command(flatten)]
+    Area(admin_areas::TopLevelArea),
+    /// The commands from `topic` to `audit`, with their options before them.
     Admin(admin::AdminArgs),
     /// Import the topics, consumer groups, users and settings of a RocketMQ cluster.
     ImportConfig(import_config::ImportConfigArgs),
@@ -128,6 +140,8 @@ enum Command {
     Send(send::SendArgs),
     /// Receive and acknowledge messages.
     Receive(receive::ReceiveArgs),
+    /// Follow a topic without consuming its messages.
+    Tail(tail::TailArgs),
     /// Print the latest message of a key.
     ///
     /// The exit status is 3 if the topic has no message with the key, or if the key was deleted.
@@ -172,7 +186,11 @@ impl Cli {
             }
             #[cfg(feature = "chaos")]
             Command::Faultfs(arguments) => faultfs::run(&arguments),
-            Command::Admin(arguments) => block_on(admin::run(arguments)),
+            Command::Context(command) => context::run(command),
+            Command::Admin(arguments) | Command::Area(admin_areas::TopLevelArea(arguments)) => {
+                block_on(admin::run(arguments))
+            }
+            Command::Tail(arguments) => block_on(tail::run(arguments)),
             Command::ImportConfig(arguments) => block_on(import_config::run(arguments)),
             Command::Relay(arguments) => block_on(relay::run(arguments)),
             Command::Init(arguments) => block_on(init::run(arguments)),

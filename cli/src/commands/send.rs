@@ -4,12 +4,13 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
-use ledgermq_client::{Batch, Message, Producer};
+use ledgermq_client::{Batch, Message, Producer, SendReceipt};
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_common::input;
 use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 
 use super::connection::ConnectionArgs;
+use super::send_lines::Lines;
 use super::time_args::length_ms;
 use crate::output;
 
@@ -21,8 +22,11 @@ pub struct SendArgs {
     #[arg(long = "topic", required = true, value_name = "TOPIC")]
     topics: Vec<String>,
     /// Message body. `-` reads it from standard input.
-    #[arg(long, required_unless_present = "tombstone")]
+    #[arg(long, required_unless_present_any = ["tombstone", "lines"])]
     body: Option<String>,
+    /// Send one message for each line of standard input, in order. Empty lines are skipped.
+    #[arg(long, conflicts_with_all = ["body", "tombstone", "count"])]
+    lines: bool,
     /// Send a message without a body, which deletes its key from a compacted topic.
     #[arg(long, requires = "keys", conflicts_with = "body")]
     tombstone: bool,
@@ -63,6 +67,7 @@ pub async fn run(arguments: SendArgs) -> anyhow::Result<ExitCode> {
             Message::new(first, body.context("cannot read --body from standard input")?)
         }
         Some(text) => Message::new(first, text.to_owned()),
+        None if arguments.lines => Message::new(first, ""),
         None => Message::tombstone(first, ""),
     };
     message.tag = arguments.tag;
@@ -80,26 +85,66 @@ pub async fn run(arguments: SendArgs) -> anyhow::Result<ExitCode> {
         message = message.deliver_at(SystemClock.now().saturating_add_ms(delay_ms));
     }
     let producer = arguments.connection.connect().await?.producer();
-    for _ in 0..arguments.count {
-        if arguments.topics.len() > 1 {
-            send_to_all(&producer, &message, &arguments.topics, arguments.json).await?;
-            continue;
-        }
-        let receipt = producer.send(message.clone()).await?;
-        if arguments.json {
-            let line = serde_json::json!({
-                "message_id": receipt.message_id,
-                "queue_offset": receipt.queue_offset,
-                "attempts": receipt.attempts,
-                "recall_handle": receipt.recall_handle,
-            });
-            output::line(line)?;
-        } else {
-            output::line(receipt.message_id)?;
+    if arguments.lines {
+        send_lines(&producer, message, &arguments.topics, arguments.delay_ms, arguments.json).await?;
+    } else {
+        for _ in 0..arguments.count {
+            send(&producer, message.clone(), &arguments.topics, arguments.json).await?;
         }
     }
     producer.close().await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// One request is in flight at a time, with the lines that have arrived meanwhile. A delay begins when its line is sent.
+async fn send_lines(
+    producer: &Producer,
+    mut template: Message,
+    topics: &[String],
+    delay_ms: Option<u64>,
+    json: bool,
+) -> anyhow::Result<()> {
+    let is_batched = topics.len() == 1 && delay_ms.is_none() && template.priority.is_none();
+    let mut lines = Lines::of_standard_input();
+    while let Some(batch) = lines.next_batch(is_batched).await? {
+        if let Some(delay_ms) = delay_ms {
+            template = template.deliver_at(SystemClock.now().saturating_add_ms(delay_ms));
+        }
+        let mut messages: Vec<Message> =
+            batch.bodies.into_iter().map(|body| Message { body: body.into(), ..template.clone() }).collect();
+        let failed = || format!("stopped at line {}; the lines before it were sent", batch.first_line);
+        if is_batched {
+            let receipts = producer.send_many(messages).await.with_context(failed)?;
+            receipts.iter().try_for_each(|receipt| print(receipt, json))?;
+        } else {
+            send(producer, messages.remove(0), topics, json).await.with_context(failed)?;
+        }
+    }
+    if lines.empty > 0 {
+        output::note(format_args!("empty lines skipped: {}", lines.empty));
+    }
+    Ok(())
+}
+
+async fn send(producer: &Producer, message: Message, topics: &[String], json: bool) -> anyhow::Result<()> {
+    if topics.len() > 1 {
+        return send_to_all(producer, &message, topics, json).await;
+    }
+    print(&producer.send(message).await?, json)
+}
+
+fn print(receipt: &SendReceipt, json: bool) -> anyhow::Result<()> {
+    if json {
+        output::line(serde_json::json!({
+            "message_id": receipt.message_id,
+            "queue_offset": receipt.queue_offset,
+            "attempts": receipt.attempts,
+            "recall_handle": receipt.recall_handle,
+        }))?;
+    } else {
+        output::line(&receipt.message_id)?;
+    }
+    Ok(())
 }
 
 async fn send_to_all(

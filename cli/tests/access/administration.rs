@@ -91,6 +91,7 @@ rows! {
     search_messages READ_TOPIC, SearchMessagesRequest { topic: made(), text: made() };
     show_message_count LOOK_AT_TOPIC, ShowMessageCountRequest { topic: made() };
     show_decoded_message READ_TOPIC, ShowDecodedMessageRequest { topic: made() };
+    tail_messages READ_TOPIC, TailMessagesRequest { topic: made() };
     preview_purge LOOK_AT_TOPIC, PreviewPurgeRequest { topic: made() };
     purge_topic &[("Topic:made", "Delete")], PurgeTopicRequest { topic: made() };
     why READ_TOPIC, WhyRequest { topic: made(), message_id: made(), consumer_group: made() };

@@ -7,6 +7,17 @@ use super::{Admin, RESPONSE_BYTES_MAX};
 use crate::error::AdminError;
 
 impl Admin {
+    /// Returns the next messages of a topic without consuming them. Repeat the request with the page's `next`.
+    pub async fn tail_messages(
+        &self,
+        request: wire::TailMessagesRequest,
+    ) -> Result<wire::TailPage, AdminError> {
+        const OPERATION: &str = "tail messages";
+        let bytes_max = ledgermq_common::limits::BACKUP_PIECE_BYTES_MAX;
+        let outcome = self.unary(self.budget(OPERATION), codec::admin::tail_messages(), &request, bytes_max);
+        outcome.await.map_err(|failure| failure.into_admin(OPERATION))
+    }
+
     operations! {
         /// Returns a page of a search in the bodies of a topic. To cancel the search, request no further page.
         pub fn search_messages(SearchMessagesRequest) -> MessageSearchPage, "search messages";

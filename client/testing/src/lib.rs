@@ -48,7 +48,7 @@ pub use ledgermq_common::NodeId;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-// Compiles the Rust example of the project's README. The SDK cannot do that, because its package lacks the file.
+// Compiles the Rust example of the quickstart. The SDK cannot do that, because its package lacks the file.
 #[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
-struct ProjectReadme;
+#[doc = include_str!("../../../docs/start/quickstart.md")]
+struct Quickstart;

@@ -174,6 +174,9 @@ struct Verifier {
     token_key: hmac::Key,
     /// SCRAM derives its keys with a new salt in each exchange.
     secret: Vec<u8>,
+    /// Releases before 0.6.0 took the byte-order mark of a file for a part of its secret. This accepts the same file
+    /// from a client that removes the mark.
+    unmarked: Option<Box<Self>>,
 }
 
 /// The secret stays out of logs.
@@ -185,7 +188,10 @@ impl fmt::Debug for Verifier {
 
 impl Verifier {
     fn new(secret: &[u8], token_key: hmac::Key) -> Self {
+        let unmarked =
+            secret.strip_prefix("\u{feff}".as_bytes()).filter(|rest| !rest.trim_ascii().is_empty());
         Self {
+            unmarked: unmarked.map(|secret| Box::new(Self::new(secret.trim_ascii(), token_key.clone()))),
             signing_key: key_of(secret),
             password_digest: digest_of(secret),
             token_key,
@@ -206,7 +212,7 @@ impl Verifier {
             Credential::Password(password) => self.password_digest.as_ref().ct_eq(password.digest.as_ref()),
             Credential::Token(token) => u8::from(token.is_signed_by(&self.token_key)).into(),
             Credential::Certificate(_) | Credential::Jwt(_) | Credential::Session(_) => 0.into(),
-        })
+        }) || self.unmarked.as_ref().is_some_and(|unmarked| unmarked.accepts(credential))
     }
 }
 

@@ -142,8 +142,8 @@ fn read_lists(path: &str) -> Result<Vec<CertificateRevocationListDer<'static>>, 
         let why = "it is not one whole revocation list in DER; convert several to PEM";
         return if is_one { Ok(vec![content.into()]) } else { Err(why.to_owned()) };
     }
-    let text = ledgermq_common::config::text::decode(&content).map_err(|error| error.to_string())?;
-    match CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
+    let pem = ledgermq_common::input::unmarked(&content).map_err(|error| error.to_string())?;
+    match CertificateRevocationListDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
         Ok(lists) if lists.is_empty() => Err("it contains no PEM block of the type X509 CRL".to_owned()),
         lists => lists.map_err(|error| format!("it is not valid PEM: {error}")),
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use ledgermq_common::config::text::decode;
+use ledgermq_common::input;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -42,13 +42,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 /// The content without a byte-order mark, and in UTF-8 if the mark says UTF-16. With the mark in place, a PEM
 /// parser would skip the first block.
 pub fn read_unmarked(path: &Path) -> Result<Vec<u8>, FileError> {
-    let content = read(path)?;
-    match content[..] {
-        [0xEF, 0xBB, 0xBF, ..] | [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => decode(&content)
-            .map(String::into_bytes)
-            .map_err(|source| FileError::Read { path: path.to_path_buf(), source }),
-        _ => Ok(content),
-    }
+    input::unmarked(&read(path)?).map_err(|source| FileError::Read { path: path.to_path_buf(), source })
 }
 
 /// All certificates of a file, at least one.

@@ -17,6 +17,7 @@ pub mod ids;
 pub mod input;
 pub mod limits;
 pub mod message;
+pub mod name_rules;
 pub mod names;
 pub mod newer;
 pub mod output;
@@ -40,8 +41,12 @@ pub mod transaction_id;
 
 pub use features::FeatureLevel;
 pub use ids::{GroupId, LogIndex, NodeId, PhysicalOffset, QueueId, QueueOffset, ResetMark, Term};
+pub use name_rules::NameRules;
 pub use names::{ConsumerGroupName, GroupName, TopicName};
 pub use newer::Newer;
 pub use queue_layout::QueueLayout;
 pub use receipt_handle::ReceiptHandle;
 pub use transaction_id::TransactionId;
+
+/// The number of this release, which is the version of the `ledgermq` package. The libraries have their own.
+pub const RELEASE: &str = "0.6.0";

@@ -1,3 +1,4 @@
+# NOT SECURED by default: any client that reaches the Service has full access until you set access.mode.
 # docs/operate/kubernetes.md explains these values and the procedures that change them.
 
 image:

@@ -31,6 +31,21 @@ fn installed_packages_run_a_cluster_and_keep_its_configuration_and_data() -> Res
 }
 
 #[test]
+fn the_commands_of_the_readme_and_of_start_work() -> Result<()> {
+    run("manual.py start")
+}
+
+#[test]
+fn five_commands_secure_a_cluster_for_every_protocol() -> Result<()> {
+    run("manual.py secured")
+}
+
+#[test]
+fn the_secured_compose_cluster_serves_every_protocol() -> Result<()> {
+    run("manual.py compose")
+}
+
+#[test]
 fn the_helm_chart_installs_grows_and_rolls_without_a_failed_send() -> Result<()> {
     run("chart.py")
 }

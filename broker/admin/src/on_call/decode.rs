@@ -15,7 +15,14 @@ pub async fn show(
     cluster: &Cluster,
     request: wire::ShowDecodedMessageRequest,
 ) -> Result<wire::DecodedMessage> {
-    let message = find(cluster, request).await?;
+    decoded(cluster, find(cluster, request).await?, cluster.context().deadline).await
+}
+
+pub(super) async fn decoded(
+    cluster: &Cluster,
+    message: wire::QueriedMessage,
+    deadline: tokio::time::Instant,
+) -> Result<wire::DecodedMessage> {
     let failed = |problem: &str| Decoded { problem: problem.to_owned(), ..Decoded::default() };
     // A retry or a dead letter has the schema of the topic that it was sent to.
     let topic = message.origin.as_ref().map_or(&message.topic, |origin| &origin.topic);
@@ -25,7 +32,7 @@ pub async fn show(
         Ok(inflated) => {
             let decoding =
                 cluster.node()?.schemas().decode(topic, inflated.as_deref().unwrap_or(&message.body));
-            let decoded = tokio::time::timeout_at(cluster.context().deadline, decoding).await;
+            let decoded = tokio::time::timeout_at(deadline, decoding).await;
             decoded.unwrap_or_else(|_| failed("decoding did not end before the deadline of the call; retry"))
         }
         Err(_) => failed("the compressed body is damaged, or too large to be decompressed"),

@@ -6,6 +6,7 @@ pub mod decode;
 pub mod purge;
 pub mod search;
 pub mod skip;
+pub mod tail;
 
 use ledgermq_common::GroupName;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ledgermq_common::message::MessageType;
 use ledgermq_common::topic_config::{READ_QUEUES, WRITE_QUEUES};
-use ledgermq_common::{GroupName, TopicName, rocketmq_names};
+use ledgermq_common::{GroupName, TopicName, name_rules};
 use ledgermq_edge::metadata::directory::{Draft, growth_home};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::{CallContext, CreateTopic, GroupRequest, GroupResponse, TopicDescription};
@@ -32,9 +32,8 @@ pub async fn create(
     cluster: &Cluster,
     request: wire::CreateTopicRequest,
 ) -> Result<wire::CreateTopicResponse> {
-    rocketmq_names::unreserved_topic(&request.name)
-        .map_err(|error| Error::invalid_argument(error.to_string()))?;
-    let name = new_topic_name(&request.name)?;
+    let name = cluster.context().names.topic(&request.name);
+    let name = name.map_err(|error| Error::invalid_argument(error.to_string()))?;
     let created = loop {
         let mut draft = cluster.draft(&name).await?;
         plan_creation(cluster, &mut draft, &name, &request).await?;
@@ -391,5 +390,6 @@ fn groups_to_use(cluster: &Cluster, draft: &Draft<'_>, wanted: &[String]) -> Res
 pub fn no_such_topic(name: &TopicName) -> Error {
     new_topic_name(name.as_str())
         .err()
+        .filter(|_| !name_rules::is_kafka_topic(name.as_str()))
         .unwrap_or_else(|| Error::not_found(format!("there is no topic {name}")))
 }

@@ -25,6 +25,8 @@ pub struct CallContext {
     pub language: ClientLanguage,
     pub version: String,
     pub namespace: String,
+    /// The front that takes the request checks them; they are not forwarded.
+    pub names: ledgermq_common::NameRules,
     /// When the client stops waiting.
     pub deadline: Instant,
     /// The request named its deadline.
@@ -173,6 +175,7 @@ impl CallContext {
             internal: true,
             asker: None,
             condition: None,
+            names: ledgermq_common::NameRules::RocketMq,
         }
     }
 

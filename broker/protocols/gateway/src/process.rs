@@ -216,7 +216,8 @@ pub fn check_files(config: &GatewayConfig) -> Result<(), StartError> {
     PeerTls::load(&config.peer_tls)?;
     for (key, path) in [("tls.cert", &config.tls.cert), ("tls.key", &config.tls.key)] {
         if !path.is_empty() {
-            std::fs::read(path).map_err(|error| StartError::Tls(format!("{key} = {path}: {error}")))?;
+            ledgermq_peers::files::read_unmarked(path.as_ref())
+                .map_err(|error| StartError::Tls(format!("{key} = {path}: {error}")))?;
         }
     }
     Ok(())

@@ -24,7 +24,7 @@ use tonic::server::{Grpc, NamedService};
 use tonic::{Code, Request, Response, Status};
 
 use crate::access;
-use crate::headers::parse_grpc_timeout;
+use crate::headers::{name_rules, parse_grpc_timeout};
 
 /// How long a call without a deadline waits for elections.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -122,7 +122,7 @@ pub async fn authenticate(edge: &Edge, callers: Callers, request: &AdminCall) ->
             (access::client_address(headers), access::relayed_certificate(edge.guard().keys(), headers))
         }
     };
-    (context.internal, context.peer) = (false, peer);
+    (context.internal, context.peer, context.names) = (false, peer, name_rules(headers));
     let identified = access::identify_with(edge, &mut context, headers, certificate.as_deref()).await;
     identified.map_err(|refused| status_of(refused.into()))?;
     Ok(context)

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use ledgermq_common::ConsumerGroupName;
+use ledgermq_common::NameRules;
 use ledgermq_edge::request::wire::protobuf::ok;
 use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_proto::rocketmq::{
@@ -51,7 +52,7 @@ impl Front {
         request: HeartbeatRequest,
     ) -> Result<HeartbeatResponse, Refused> {
         let client_type = ClientType::try_from(request.client_type).unwrap_or_default();
-        let consumer_group = consumer_group(request.group.as_ref())?;
+        let consumer_group = consumer_group(context.names, request.group.as_ref())?;
         self.touch_session(&context, client_type, None);
         if let Some(consumer_group) = consumer_group {
             self.edge.clients().consumer_heartbeat(&context, consumer_group);
@@ -64,7 +65,10 @@ impl Front {
         context: CallContext,
         request: NotifyClientTerminationRequest,
     ) -> Result<NotifyClientTerminationResponse, Refused> {
-        self.edge.clients().terminate_client(&context, consumer_group(request.group.as_ref())?).await;
+        self.edge
+            .clients()
+            .terminate_client(&context, consumer_group(context.names, request.group.as_ref())?)
+            .await;
         Ok(NotifyClientTerminationResponse { status: Some(ok()) })
     }
 }
@@ -73,9 +77,14 @@ pub(crate) fn is_push(client_type: ClientType) -> bool {
     matches!(client_type, ClientType::PushConsumer | ClientType::LitePushConsumer)
 }
 
-fn consumer_group(resource: Option<&Resource>) -> Result<Option<ConsumerGroupName>, Refused> {
+fn consumer_group(
+    names: NameRules,
+    resource: Option<&Resource>,
+) -> Result<Option<ConsumerGroupName>, Refused> {
     match resource {
-        Some(resource) if !resource.name.is_empty() => Ok(Some(validate::consumer_group(Some(resource))?)),
+        Some(resource) if !resource.name.is_empty() => {
+            Ok(Some(validate::consumer_group(names, Some(resource))?))
+        }
         _ => Ok(None),
     }
 }

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ledgermq_common::NameRules;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::MessageType;
 use ledgermq_edge::produce::record_batches::packing;
@@ -32,7 +33,10 @@ pub fn client_request(bytes: &[u8]) {
         0 => {
             transcodes_exactly(&rest.repeat(packing::MESSAGES_MIN));
             if let Ok(request) = rocketmq::SendMessageRequest::decode(rest) {
-                let Ok(topic) = validate::messages(&request.messages, NOW_MS) else { return };
+                let Ok(topic) = validate::messages(NameRules::RocketMqOrKafka, &request.messages, NOW_MS)
+                else {
+                    return;
+                };
                 for (index, message) in request.messages.into_iter().enumerate() {
                     let message = read_sent(message, topic.clone(), None);
                     let at = deliver_at_ms(index, &message, NOW_MS, 1 << 40, &Default::default());
@@ -44,9 +48,11 @@ pub fn client_request(bytes: &[u8]) {
         }
         1 => {
             if let Ok(request) = rocketmq::ReceiveMessageRequest::decode(rest) {
-                let _ = validate::consumer_group(request.group.as_ref());
-                let _ =
-                    validate::topic(request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()));
+                let _ = validate::consumer_group(NameRules::RocketMqOrKafka, request.group.as_ref());
+                let _ = validate::topic(
+                    NameRules::RocketMqOrKafka,
+                    request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()),
+                );
                 let _ = validate::filter(request.filter_expression.as_ref());
                 let _ = attempt_id(request.attempt_id.as_deref());
                 if let Ok(size) = validate::batch_size(request.batch_size) {
@@ -81,13 +87,13 @@ pub fn client_request(bytes: &[u8]) {
         }
         5 => {
             if let Ok(request) = rocketmq::EndTransactionRequest::decode(rest) {
-                let _ = validate::topic(request.topic.as_ref());
+                let _ = validate::topic(NameRules::RocketMqOrKafka, request.topic.as_ref());
                 let _ = message_id(0, &request.message_id);
             }
         }
         _ => {
             if let Ok(request) = messaging::StoreBatchRequest::decode(rest)
-                && let Ok(topics) = validate::batch(&request.messages, NOW_MS)
+                && let Ok(topics) = validate::batch(NameRules::RocketMqOrKafka, &request.messages, NOW_MS)
             {
                 assert!(!topics.is_empty() && topics.len() <= request.messages.len(), "topics of a batch");
             }
@@ -100,7 +106,8 @@ pub(crate) fn transcodes_exactly(encoded: &[u8]) -> bool {
     let (peer, now) = (Some(SocketAddr::from(([127, 0, 0, 1], 1))), UnixMillis(NOW_MS));
     let Some(Transcoded { batch, ids }) = transcode(encoded, peer, now) else { return false };
     let request = rocketmq::SendMessageRequest::decode(encoded).expect("a transcoded request is well-formed");
-    let topic = validate::messages(&request.messages, NOW_MS).expect("a transcoded request is valid");
+    let topic = validate::messages(NameRules::RocketMqOrKafka, &request.messages, NOW_MS)
+        .expect("a transcoded request is valid");
     let messages = request.messages.into_iter().map(|message| read_sent(message, topic.clone(), peer));
     let send = SendRequest { messages: Arc::new(messages.collect()), topic, generation: 0, is_joined: false };
     assert!(packing::is_candidate(&send) && send.messages.iter().map(|message| &message.id).eq(ids));

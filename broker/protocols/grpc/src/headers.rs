@@ -6,11 +6,13 @@
 //! | `x-mq-language` | `language` | anything unknown is `Other`; nothing is refused for it |
 //! | `x-mq-client-version` | `version` | text |
 //! | `x-mq-namespace` | `namespace` | text; it separates nothing, so the first one is logged as a warning |
+//! | `x-ledgermq-kafka-names` | `names` | if present, Kafka's names are valid too |
 //! | `grpc-timeout` | `deadline` | missing or malformed: `UNARY_DEADLINE_MS_DEFAULT` |
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ledgermq_common::NameRules;
 use ledgermq_common::limits::UNARY_DEADLINE_MS_DEFAULT;
 use ledgermq_common::names::excerpt;
 use ledgermq_edge::request::Connection;
@@ -18,6 +20,7 @@ use ledgermq_edge::request::{
     CLIENT_ID_BYTES_MAX, CallContext, ClientLanguage, Code, DEADLINE_MS_MAX, Refused,
 };
 use ledgermq_listener::ClientConnectInfo;
+use ledgermq_proto::KAFKA_NAMES_HEADER;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
@@ -63,6 +66,7 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
         language: ClientLanguage::parse(text(metadata, "x-mq-language")),
         version: cut(text(metadata, "x-mq-client-version")),
         namespace,
+        names: name_rules(metadata),
         deadline: Instant::now() + wait,
         deadline_given: timeout.is_some(),
         condition: None,
@@ -71,6 +75,10 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
         internal: false,
         asker: None,
     })
+}
+
+pub(crate) fn name_rules(metadata: &MetadataMap) -> NameRules {
+    if metadata.contains_key(KAFKA_NAMES_HEADER) { NameRules::RocketMqOrKafka } else { NameRules::RocketMq }
 }
 
 pub(crate) fn connection(info: &ClientConnectInfo) -> Connection {

@@ -164,14 +164,17 @@ fn add<R>(
 }
 
 fn is_same_caller(a: &CallContext, b: &CallContext) -> bool {
-    (&a.client_id, &a.asker, &a.namespace, a.language) == (&b.client_id, &b.asker, &b.namespace, b.language)
+    a.names == b.names
+        && (&a.client_id, &a.asker, &a.namespace, a.language)
+            == (&b.client_id, &b.asker, &b.namespace, b.language)
 }
 
 /// Splits the sends by the broker group that each message id or message group selects.
 fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
     let first = &set.members[0];
     let sent = &first.request.messages[0];
-    let topic = (set.members.len() > 1).then(|| validate::topic(sent.topic.as_ref()));
+    let topic =
+        (set.members.len() > 1).then(|| validate::topic(first.call.context.names, sent.topic.as_ref()));
     let joinable = topic.and_then(Result::ok).and_then(|topic| {
         let producer = first.call.front.edge.producer();
         Some((Arc::new(producer.joinable_topic(&first.call.context, &topic, sent_type(sent))?), topic))
@@ -186,7 +189,7 @@ fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
     let mut by_group: Vec<JoinedSends> = Vec::new();
     let count = set.members.len();
     for Member { call, request: SendMessageRequest { mut messages }, reply } in set.members {
-        let checked = front.admit(&messages);
+        let checked = front.admit(call.context.names, &messages);
         let message = messages.swap_remove(0);
         let admitted = match checked {
             Ok((admitted, _)) => admitted,

@@ -18,7 +18,7 @@ impl Front {
         let name = request.topic.as_ref().map_or("", |topic| &topic.name);
         let topic = match TopicName::parse(name) {
             Ok(topic) if rocketmq_names::check_topic(name).is_err() && !is_system_topic(name) => topic,
-            _ => validate::topic(request.topic.as_ref())?,
+            _ => validate::topic(context.names, request.topic.as_ref())?,
         };
         let (group, found) = self.edge.consumer().latest(&context, &topic, request.key).await?.unzip();
         let broker_group = group.map(|group| group.to_string()).unwrap_or_default();

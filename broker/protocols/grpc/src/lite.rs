@@ -15,8 +15,8 @@ impl Front {
         context: CallContext,
         request: SyncLiteSubscriptionRequest,
     ) -> Result<SyncLiteSubscriptionResponse, Refused> {
-        let topic = validate::topic(request.topic.as_ref())?;
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let topic = validate::topic(context.names, request.topic.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let action = lite_action(request.action());
         let mut lite_topics = request.lite_topic_set;
         if action == LiteAction::Add && context.language.spells_lite_topics() {

@@ -60,7 +60,7 @@ impl Front {
         began: Instant,
         reader: Reader<'_>,
     ) -> Result<(Pulled, Charge), Refused> {
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let offset = validate::offset(request.offset)?;
         let asked_ms = match &request.long_polling_timeout {
             Some(duration) => validate::polling_ms(duration)?.min(LONG_POLLING_MS_MAX),
@@ -93,7 +93,7 @@ impl Front {
         context: CallContext,
         request: GetOffsetRequest,
     ) -> Result<GetOffsetResponse, Refused> {
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
         let (name, number) = (consumer_group.clone(), queue.queue);
         let committed = self.edge.consumer().committed(&context, queue, consumer_group).await?;
@@ -109,7 +109,7 @@ impl Front {
         context: CallContext,
         request: UpdateOffsetRequest,
     ) -> Result<UpdateOffsetResponse, Refused> {
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let offset = validate::offset(request.offset)?;
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
         self.edge.consumer().set_offset(&context, &queue, &consumer_group, offset, |_| true).await?;
@@ -121,7 +121,7 @@ impl Front {
         context: CallContext,
         request: CommittedOffsetRequest,
     ) -> Result<CommittedOffsetResponse, Refused> {
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
         let committed = self.edge.consumer().committed(&context, queue, consumer_group).await?;
         Ok(CommittedOffsetResponse {
@@ -137,7 +137,7 @@ impl Front {
         context: CallContext,
         request: CommitOffsetRequest,
     ) -> Result<CommitOffsetResponse, Refused> {
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let offset = QueueOffset(request.offset);
         let queue = self.queue_of(&context, request.message_queue.as_ref()).await?;
         let update = OffsetUpdate {
@@ -187,7 +187,7 @@ impl Front {
         context: &CallContext,
         queue: Option<&MessageQueue>,
     ) -> Result<QueueOf, Refused> {
-        let topic = validate::topic(queue.and_then(|queue| queue.topic.as_ref()))?;
+        let topic = validate::topic(context.names, queue.and_then(|queue| queue.topic.as_ref()))?;
         let id = queue.map_or(0, |queue| queue.id);
         let number = u32::try_from(id).map_err(|_| {
             Refused::new(Code::BadRequest, format!("message_queue.id is {id}; a pull names one queue"))

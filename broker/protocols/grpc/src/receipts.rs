@@ -28,8 +28,8 @@ impl Front {
         context: CallContext,
         request: AckMessageRequest,
     ) -> Result<AckMessageResponse, Refused> {
-        let topic = validate::topic(request.topic.as_ref())?;
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let topic = validate::topic(context.names, request.topic.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         ack_entries(request.entries.len())?;
         let mut results = Vec::with_capacity(request.entries.len());
         // What can be asked, and which result it is.
@@ -99,8 +99,8 @@ impl Front {
         request: &mut ChangeInvisibleDurationRequest,
     ) -> Result<String, Refused> {
         let change = ChangeInvisible {
-            topic: validate::topic(request.topic.as_ref())?,
-            consumer_group: validate::consumer_group(request.group.as_ref())?,
+            topic: validate::topic(context.names, request.topic.as_ref())?,
+            consumer_group: validate::consumer_group(context.names, request.group.as_ref())?,
             invisible_ms: match &request.invisible_duration {
                 Some(duration) => Some(validate::change_invisible_ms(Some(duration))?),
                 None => None,
@@ -133,7 +133,7 @@ impl Front {
         context: &CallContext,
         request: &ForwardMessageToDeadLetterQueueRequest,
     ) -> Result<bool, Refused> {
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let is_first_failure = context.language.misreads_waits()
             && request.max_delivery_attempts == 1
             && !request.receipt_handle.is_empty();
@@ -162,8 +162,8 @@ impl Front {
         context: &CallContext,
         request: ForwardMessageToDeadLetterQueueRequest,
     ) -> Result<(), Refused> {
-        let topic = validate::topic(request.topic.as_ref())?;
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let topic = validate::topic(context.names, request.topic.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let what = if request.receipt_handle.is_empty() {
             message_id(0, &request.message_id)?;
             GivenUp::Message(request.message_id)

@@ -101,8 +101,8 @@ impl Front {
         began: Instant,
     ) -> Result<ReceiveRequest, Refused> {
         let queue = request.message_queue.as_ref();
-        let topic = validate::topic(queue.and_then(|queue| queue.topic.as_ref()))?;
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let topic = validate::topic(context.names, queue.and_then(|queue| queue.topic.as_ref()))?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let poll_until = self.poll_until(context, request, began)?;
         Ok(ReceiveRequest {
             consumer_group,

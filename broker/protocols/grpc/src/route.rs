@@ -118,7 +118,7 @@ impl Front {
         context: CallContext,
         request: QueryRouteRequest,
     ) -> Result<QueryRouteResponse, Refused> {
-        let topic = validate::topic(request.topic.as_ref())?;
+        let topic = validate::topic(context.names, request.topic.as_ref())?;
         let hosted = self.edge.metadata().locate_or_expect(&context, &topic).await?;
         let endpoints = self.endpoints_for(&context, request.endpoints.as_ref());
         let message_queues = hosted
@@ -144,8 +144,8 @@ impl Front {
         context: CallContext,
         request: QueryAssignmentRequest,
     ) -> Result<QueryAssignmentResponse, Refused> {
-        let topic = validate::topic(request.topic.as_ref())?;
-        let consumer_group = validate::consumer_group(request.group.as_ref())?;
+        let topic = validate::topic(context.names, request.topic.as_ref())?;
+        let consumer_group = validate::consumer_group(context.names, request.group.as_ref())?;
         let mut hosted = self.edge.metadata().locate_or_expect(&context, &topic).await?;
         hosted.retain(|hosted| hosted.description.readable_queues() > 0);
         if hosted.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ledgermq_common::NameRules;
 use ledgermq_common::TopicName;
 use ledgermq_common::limits::SEND_BATCH_MESSAGES_MAX;
 use ledgermq_common::message::Message;
@@ -28,7 +29,7 @@ impl Front {
         request: SendMessageRequest,
         permitted: Result<(), Refused>,
     ) -> SendMessageResponse {
-        let (admitted, topic) = match permitted.and_then(|()| self.admit(&request.messages)) {
+        let (admitted, topic) = match permitted.and_then(|()| self.admit(context.names, &request.messages)) {
             Ok(admitted) => admitted,
             Err(refused) => {
                 let ids = request.messages.into_iter().take(SEND_BATCH_MESSAGES_MAX).map(id_of);
@@ -50,9 +51,13 @@ impl Front {
     }
 
     /// Too many sends are refused before their messages are looked at.
-    pub(crate) fn admit(&self, messages: &[pb::Message]) -> Result<(Admitted, TopicName), Refused> {
+    pub(crate) fn admit(
+        &self,
+        names: NameRules,
+        messages: &[pb::Message],
+    ) -> Result<(Admitted, TopicName), Refused> {
         let admitted = self.edge.producer().admit_send()?;
-        Ok((admitted, validate::messages(messages, self.edge.router().now().get())?))
+        Ok((admitted, validate::messages(names, messages, self.edge.router().now().get())?))
     }
 
     pub(crate) async fn store_batch(
@@ -61,7 +66,7 @@ impl Front {
         request: StoreBatchRequest,
     ) -> Result<StoreBatchResponse, Refused> {
         let admitted = self.edge.producer().admit_send()?;
-        let topics = validate::batch(&request.messages, self.edge.router().now().get())?;
+        let topics = validate::batch(context.names, &request.messages, self.edge.router().now().get())?;
         let read = |message: pb::Message| {
             let name = message.topic.as_ref().map_or("", |topic| topic.name.as_str());
             let topic = topics.iter().find(|topic| topic.as_str() == name).expect("a topic of the batch");
@@ -95,7 +100,7 @@ impl Front {
         context: CallContext,
         request: RecallMessageRequest,
     ) -> Result<RecallMessageResponse, Refused> {
-        let topic = validate::topic(request.topic.as_ref())?;
+        let topic = validate::topic(context.names, request.topic.as_ref())?;
         let message_id = self.edge.producer().recall(&context, topic, &request.recall_handle).await?;
         Ok(RecallMessageResponse { status: Some(ok()), message_id })
     }
@@ -106,7 +111,7 @@ impl Front {
         context: CallContext,
         request: EndTransactionRequest,
     ) -> Result<EndTransactionResponse, Refused> {
-        let topic = Some(validate::topic(request.topic.as_ref())?);
+        let topic = Some(validate::topic(context.names, request.topic.as_ref())?);
         let id = TransactionId::parse(&request.transaction_id).map_err(Invalid::TransactionId)?;
         let decision = match request.resolution() {
             TransactionResolution::Commit => Decision::Commit,

@@ -130,8 +130,10 @@ impl Front {
                             .open_channel(&context, Telemetry { replies, guard, context: context.clone() })
                     });
                     if let Some(PubSub::Publishing(publishing)) = &settings.pub_sub {
-                        let topics =
-                            publishing.topics.iter().filter_map(|topic| validate::topic(Some(topic)).ok());
+                        let topics = publishing
+                            .topics
+                            .iter()
+                            .filter_map(|topic| validate::topic(context.names, Some(topic)).ok());
                         topics.for_each(|topic| channel.add_role(Role::Producer(topic)));
                     }
                     if is_lite(settings.client_type()) {
@@ -167,7 +169,7 @@ impl Front {
             Some(PubSub::Publishing(publishing)) => {
                 check_count("publishing.topics", publishing.topics.len())?;
                 for topic in &publishing.topics {
-                    validate::topic(Some(topic)).map_err(illegal)?;
+                    validate::topic(context.names, Some(topic)).map_err(illegal)?;
                 }
                 publishing.max_body_size =
                     i32::try_from(context.language.body_bytes_max()).unwrap_or(i32::MAX);
@@ -183,9 +185,10 @@ impl Front {
             }
             Some(PubSub::Subscription(subscription)) => {
                 check_count("subscription.subscriptions", subscription.subscriptions.len())?;
-                let group = validate::consumer_group(subscription.group.as_ref()).map_err(illegal)?;
+                let group =
+                    validate::consumer_group(context.names, subscription.group.as_ref()).map_err(illegal)?;
                 for entry in &subscription.subscriptions {
-                    validate::topic(entry.topic.as_ref()).map_err(illegal)?;
+                    validate::topic(context.names, entry.topic.as_ref()).map_err(illegal)?;
                 }
                 // What a simple consumer says of its receives is said by no request of some SDKs.
                 let asked = subscription.long_polling_timeout.filter(|_| !is_push(client_type));
@@ -240,7 +243,7 @@ impl Front {
         let subscriptions: Vec<(TopicName, Filter)> = entries
             .iter()
             .filter_map(|entry| {
-                let topic = validate::topic(entry.topic.as_ref()).ok()?;
+                let topic = validate::topic(context.names, entry.topic.as_ref()).ok()?;
                 Some((topic, validate::filter(entry.expression.as_ref()).ok()?))
             })
             .collect();

@@ -9,6 +9,7 @@ mod tests;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use ledgermq_common::NameRules;
 use ledgermq_common::QueueOffset;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::{COMMAND_BYTES_MAX, SEND_BATCH_MESSAGES_MAX};
@@ -61,7 +62,7 @@ pub(crate) fn transcode(request: &[u8], peer: Option<SocketAddr>, now: UnixMilli
         ids.push(message.id);
     }
     let first = first.filter(|_| command_bytes <= COMMAND_BYTES_MAX)?;
-    let topic = validate::topic(Some(&Resource::decode(first.topic?).ok()?)).ok()?;
+    let topic = validate::topic(NameRules::RocketMq, Some(&Resource::decode(first.topic?).ok()?)).ok()?;
     let born_host = match (text(first.born_host.unwrap_or_default())?, peer) {
         ("", Some(peer)) => peer.to_string(),
         (given, _) => given.to_owned(),

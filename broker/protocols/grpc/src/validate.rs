@@ -15,7 +15,7 @@ use ledgermq_common::message::MessageType;
 use ledgermq_common::names::{NameError, TRACE_TOPIC, excerpt};
 use ledgermq_common::remoting_fields::is_reserved;
 use ledgermq_common::times::length_of;
-use ledgermq_common::{ConsumerGroupName, QueueOffset, TopicName, rocketmq_names};
+use ledgermq_common::{ConsumerGroupName, NameRules, QueueOffset, TopicName};
 use ledgermq_edge::produce::record_batches::PlainMessage;
 use ledgermq_edge::request::validate::{
     AUTO_RENEW_LEASE_MS, DELIVERY_DELAY_MS_DEFAULT, DELIVERY_DELAY_MS_MAX, Invalid, has_control, lite_topic,
@@ -37,17 +37,16 @@ const BORN_HOST_BYTES_MAX: usize = 255;
 /// Room that one message takes in a command besides its body and properties.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-pub fn topic(resource: Option<&Resource>) -> Result<TopicName, Invalid> {
+pub fn topic(names: NameRules, resource: Option<&Resource>) -> Result<TopicName, Invalid> {
     let name = resource.map_or("", |resource| &resource.name);
     if name == TRACE_TOPIC {
         return Err(Invalid::Topic(NameError::Reserved { kind: "topic", value: name.to_owned() }));
     }
-    rocketmq_names::unreserved_topic(name).map_err(Invalid::Topic)
+    names.topic(name).map_err(Invalid::Topic)
 }
 
-pub fn consumer_group(resource: Option<&Resource>) -> Result<ConsumerGroupName, Invalid> {
-    rocketmq_names::consumer_group(resource.map_or("", |resource| &resource.name))
-        .map_err(Invalid::ConsumerGroup)
+pub fn consumer_group(names: NameRules, resource: Option<&Resource>) -> Result<ConsumerGroupName, Invalid> {
+    names.consumer_group(resource.map_or("", |resource| &resource.name)).map_err(Invalid::ConsumerGroup)
 }
 
 pub fn offset(offset: i64) -> Result<QueueOffset, Refused> {
@@ -71,11 +70,11 @@ pub fn offset_option(option: Option<&OffsetOption>) -> Result<(), Refused> {
 }
 
 /// Checks all messages and returns their one topic.
-pub fn messages(messages: &[Message], now_ms: u64) -> Result<TopicName, Refused> {
+pub fn messages(names: NameRules, messages: &[Message], now_ms: u64) -> Result<TopicName, Refused> {
     let Some(first) = messages.first() else {
         return Err(Invalid::NoMessages.into());
     };
-    let topic_name = topic(first.topic.as_ref())?;
+    let topic_name = topic(names, first.topic.as_ref())?;
     check_count(messages)?;
     let mut bytes_total = 0usize;
     for (index, message) in messages.iter().enumerate() {
@@ -95,7 +94,7 @@ pub fn messages(messages: &[Message], now_ms: u64) -> Result<TopicName, Refused>
 }
 
 /// Checks all messages of a batch and returns their topics, in the order of their first message.
-pub fn batch(messages: &[Message], now_ms: u64) -> Result<Vec<TopicName>, Refused> {
+pub fn batch(names: NameRules, messages: &[Message], now_ms: u64) -> Result<Vec<TopicName>, Refused> {
     if messages.is_empty() {
         return Err(Invalid::NoMessages.into());
     }
@@ -106,7 +105,7 @@ pub fn batch(messages: &[Message], now_ms: u64) -> Result<Vec<TopicName>, Refuse
     for (index, message) in messages.iter().enumerate() {
         let name = message.topic.as_ref().map_or("", |topic| topic.name.as_str());
         if !topics.iter().any(|known: &TopicName| known.as_str() == name) {
-            topics.push(topic(message.topic.as_ref())?);
+            topics.push(topic(names, message.topic.as_ref())?);
         }
         bytes_total += check_message(index, message, now_ms)?;
         batch_type(index, message)?;

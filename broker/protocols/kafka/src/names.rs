@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::TopicName;
+use ledgermq_common::name_rules::{KAFKA_TOPIC_CHARS_MAX, is_kafka_topic};
 use ledgermq_common::names::excerpt;
 use ledgermq_edge::request::Refused;
 use regex_lite::{Regex, RegexBuilder};
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 
 use crate::Call;
 
-const TOPIC_CHARS_MAX: usize = 249;
 const PAGE_TOPICS: usize = 5_000;
 /// Of a compiled pattern, which bounds the time that it takes for each character.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
@@ -45,16 +45,14 @@ pub(crate) fn pattern(text: &str) -> Result<Regex, String> {
 }
 
 pub(crate) fn is_visible(name: &str) -> bool {
-    (1..=TOPIC_CHARS_MAX).contains(&name.len())
-        && !matches!(name, "." | "..")
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
+    is_kafka_topic(name)
 }
 
 /// The error is the message for INVALID_TOPIC_EXCEPTION.
 pub(crate) fn topic(name: &str) -> Result<TopicName, String> {
     TopicName::parse(name).ok().filter(|_| is_visible(name)).ok_or_else(|| {
         format!(
-            "topic name \"{}\" is invalid: it must have 1 to {TOPIC_CHARS_MAX} of the characters A-Z a-z 0-9 . _ - \
+            "topic name \"{}\" is invalid: it must have 1 to {KAFKA_TOPIC_CHARS_MAX} of the characters A-Z a-z 0-9 . _ - \
              and must not be \".\" or \"..\"",
             excerpt(name)
         )

@@ -271,6 +271,19 @@ impl Page<'_> {
     }
 }
 
+/// The message at this position, with its body.
+pub(super) fn shown(
+    hosted: &HostedGroup,
+    stored: StoredMessage,
+    topic: &TopicView,
+    queue: QueueId,
+    place: (QueueOffset, IndexEntry),
+) -> wire::QueriedMessage {
+    let mut page = Page { hosted, with_body: true, max: 1, body_bytes: 0, messages: Vec::new() };
+    page.push(stored, Found::at(topic, queue, place));
+    page.messages.remove(0)
+}
+
 /// A record of the log, with its message and its position.
 pub(super) struct Located {
     pub(super) record: FoundRecord,

@@ -72,6 +72,7 @@ pub fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::QueryMessages(_)
         | Operation::FindMessages(_)
         | Operation::ScanBodies(_)
+        | Operation::ReadTail(_)
         | Operation::CountMessages(_)
         | Operation::ListTransactionConflicts(_)
         | Operation::Why(_)
@@ -179,6 +180,7 @@ pub async fn execute(
         Operation::ScanBodies(request) => {
             Answered::ScannedBodies(inspect::scan_bodies(hosted, request).await?)
         }
+        Operation::ReadTail(request) => Answered::Tail(inspect::read_tail(hosted, request).await?),
         Operation::CountMessages(request) => {
             Answered::MessageCount(inspect::count_messages(hosted, request).await?)
         }

@@ -187,6 +187,7 @@ pub struct DelayedArgs {
 }
 
 pub fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
+    super::build_notice::print();
     match command {
         BenchCommand::Produce(arguments) => {
             on_threads(arguments.run.threads, async move { show(&arguments.run, produce(&arguments).await?) })
@@ -224,13 +225,13 @@ async fn produce(arguments: &ProduceArgs) -> anyhow::Result<Value> {
     let run = &arguments.run;
     create_topic(run).await?;
     let (protocol, endpoint) = match arguments.protocol {
-        Protocol::Grpc => (produce::Protocol::Grpc, &run.connection.endpoint),
+        Protocol::Grpc => (produce::Protocol::Grpc, &run.connection.target()?.access_points.to_string()),
         Protocol::Remoting => (produce::Protocol::Remoting, &arguments.name_servers),
     };
     let spec = ProduceSpec {
         protocol,
         endpoint: endpoint.clone(),
-        options: run.connection.options()?,
+        options: run.connection.target()?.options()?,
         topic: run.topic.clone(),
         message_size_bytes: arguments.message_size,
         in_flight: arguments.in_flight,
@@ -260,8 +261,8 @@ async fn consume(arguments: &ConsumeArgs) -> anyhow::Result<Value> {
     let run = &arguments.run;
     create_topic(run).await?;
     let spec = ConsumeSpec {
-        endpoint: run.connection.endpoint.clone(),
-        options: run.connection.options()?,
+        endpoint: run.connection.target()?.access_points.to_string(),
+        options: run.connection.target()?.options()?,
         topic: run.topic.clone(),
         group: arguments.group.clone(),
         consumers: arguments.consumers,
@@ -290,8 +291,8 @@ async fn end_to_end(arguments: &EndToEndArgs) -> anyhow::Result<Value> {
     let run = &arguments.run;
     create_topic(run).await?;
     let spec = EndToEndSpec {
-        endpoint: run.connection.endpoint.clone(),
-        options: run.connection.options()?,
+        endpoint: run.connection.target()?.access_points.to_string(),
+        options: run.connection.target()?.options()?,
         topic: run.topic.clone(),
         group: arguments.group.clone(),
         message_size_bytes: arguments.message_size,
@@ -308,8 +309,8 @@ async fn end_to_end(arguments: &EndToEndArgs) -> anyhow::Result<Value> {
 async fn delayed(arguments: &DelayedArgs) -> anyhow::Result<Value> {
     let run = &arguments.run;
     let spec = DelayedSpec {
-        endpoint: run.connection.endpoint.clone(),
-        options: run.connection.options()?,
+        endpoint: run.connection.target()?.access_points.to_string(),
+        options: run.connection.target()?.options()?,
         topic: run.topic.clone(),
         waiting: arguments.waiting,
         probes: arguments.probes,

@@ -67,11 +67,13 @@ fn first_attempts(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, i32)> {
 }
 
 #[test]
-fn the_readme_shows_the_example_program_in_twelve_lines() {
-    let (_, rest) = include_str!("../../../../README.md").split_once("```rust,no_run\n").unwrap();
+fn the_manual_shows_the_example_program_in_twelve_lines() {
+    let (_, rest) =
+        include_str!("../../../../docs/reference/rust-sdk.md").split_once("```rust,no_run\n").unwrap();
     let (program, _) = rest.split_once("```").unwrap();
     assert!(program.lines().count() <= 12, "{program}");
     assert!(include_str!("../../../examples/send_and_receive.rs").ends_with(program));
+    assert!(include_str!("../../../../docs/start/quickstart.md").contains(program));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Accounts for every message with every subscriber, as the table of guarantees in `docs/start/concepts.md` states them.
+//! Accounts for every message with every subscriber, as the table of guarantees in `docs/reference/guarantees.md` states them.
 //!
 //! An acknowledged message is owed to each subscriber of its topic. It must be consumed, with the same content and in
 //! the promised order, unless it has ended for a [`Reason`]. The model knows only what clients and the operator did

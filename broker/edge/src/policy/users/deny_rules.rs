@@ -102,6 +102,7 @@ fn filter_result(
         Answered::ScannedBodies(step) => {
             step.messages.retain(|message| intents_of(message).into_iter().all(shows))
         }
+        Answered::Tail(part) => part.messages.retain(|message| intents_of(message).into_iter().all(shows)),
         Answered::FoundMessages(found) if is_by_record(request) => {
             for message in &found.messages {
                 guard.authorize_unless_denied(context, intents_of_found(message))?;

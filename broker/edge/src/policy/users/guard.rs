@@ -35,6 +35,8 @@ use crate::request::{Asker, CallContext, Code, GroupRequest, Refused};
 const NOBODY: &str = "no user is named: configure the client with an access key and a secret key";
 const TOO_MANY_PASSWORDS: &str = "too many wrong passwords from this address; retry in a second";
 
+const FIRST_USER_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// Users that one message names.
 const NAMED_MAX: usize = 8;
 
@@ -167,6 +169,18 @@ impl Guard {
         timeout_at(by, known.wait_for(heard)).await.is_ok_and(|heard| heard.is_ok())
     }
 
+    /// A new cluster creates its first administrator just after its first election, so an enforcing node without
+    /// users waits briefly before it rejects a credential.
+    async fn with_first_user(&self, known: Arc<Known>, by: Instant) -> Arc<Known> {
+        if self.lets_everybody_in() || known.users.enabled().next().is_some() {
+            return known;
+        }
+        let now = Instant::now();
+        self.has_heard(known.changed + 1, now + FIRST_USER_WAIT.min(by.saturating_duration_since(now) / 2))
+            .await;
+        self.known.borrow().clone().unwrap_or(known)
+    }
+
     /// Returns the principal that the credential proves. `None`: the client is anonymous, and the mode allows that.
     ///
     /// An enforcing node that has not loaded the users yet waits for them until `by`. It rejects a password with
@@ -193,6 +207,8 @@ impl Guard {
         {
             return if self.lets_everybody_in() { Ok(external.ok()) } else { external.map(Some) };
         }
+        let known =
+            if matches!(presented, Ok(Some(_))) { self.with_first_user(known, by).await } else { known };
         let check = |credential: &Credential<'_>| {
             let check = || known.users.authenticate(credential);
             match credential {
@@ -496,6 +512,15 @@ mod tests {
         let by = Instant::now() + Duration::from_secs(1);
         let asker = guard.authenticate(Ok(Some(credential)), None, by).await?;
         Ok(CallContext { internal: false, asker, ..CallContext::internal(Duration::from_secs(1)) })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_credential_that_arrives_just_before_the_first_user_is_accepted() {
+        let guard = guard(AccessMode::Enforcing);
+        guard.learn("test", 0, &[]);
+        assert_eq!(asked_by(&guard, SECRET).await.map(drop).map_err(|of| of.code), Err(Code::Unauthorized));
+        let creation = async { guard.learn("test", 1, &[user(&guard, "alice", &[])]) };
+        assert!(tokio::join!(biased; asked_by(&guard, SECRET), creation).0.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -67,6 +67,7 @@ fn described(request: &GroupRequest) -> Option<(&'static str, String, Named)> {
             let field = (!of.field.is_empty()).then(|| ("field", of.field.clone()));
             ("search messages", of.topic.clone(), field)
         }
+        Operation::ReadTail(of) => ("tail messages", of.topic.clone(), None),
         Operation::ListNewestMessages(of) => ("list newest messages", of.topic.clone(), None),
         Operation::ListDeadLetters(of) => ("list dead letters", dead_letter_topic(&of.consumer_group), None),
         Operation::Why(of) | Operation::ExplainMessage(of) => {

@@ -142,6 +142,7 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::QueryMessages(of) => Intent::BrowseTopic(&of.topic),
         Operation::FindMessages(of) => Intent::BrowseTopic(&of.topic),
         Operation::ScanBodies(of) => Intent::BrowseTopic(&of.topic),
+        Operation::ReadTail(of) => Intent::BrowseTopic(&of.topic),
         Operation::Why(of) | Operation::ExplainMessage(of) => Intent::BrowseTopic(&of.topic),
         Operation::ListNewestMessages(of) => Intent::BrowseTopic(&of.topic),
         Operation::Inspect(of) => match of.kind.as_ref()? {

@@ -204,6 +204,7 @@ pub(crate) fn read_request(
         deadline_given: true,
         peer: context.peer.parse().ok(),
         protocol: "",
+        names: ledgermq_common::NameRules::RocketMq,
         connection: None,
         condition: stamp::read_condition(context.fence, context.epochs),
         internal: context.internal,

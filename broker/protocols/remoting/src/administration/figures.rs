@@ -120,7 +120,7 @@ fn runtime(figures: &Statistics, now: UnixMillis) -> BTreeMap<String, String> {
         ("startAcceptSendRequestTimeStamp", figures.started.get().to_string()),
         ("brokerActive", "true".to_owned()),
         ("brokerVersion", SERVER_VERSION.to_string()),
-        ("brokerVersionDesc", format!("LedgerMQ_{}", env!("CARGO_PKG_VERSION"))),
+        ("brokerVersionDesc", format!("LedgerMQ_{}", ledgermq_common::RELEASE)),
         ("commitLogDirCapacity", {
             let (total, free) = (gib(figures.disk_bytes), gib(figures.free_bytes));
             format!("Total : {total:.1} GiB, Free : {free:.1} GiB.")

@@ -8,6 +8,7 @@
 //! | [`messages`] | pending timers, and the newest messages of a topic |
 //! | [`health`] | problems with transactions, topics and consumer groups; [`expiry`] finds messages about to expire |
 //! | [`search`] | the bodies of a range of time, which [`pattern`] compares |
+//! | [`tail`] | the next messages of each queue |
 
 mod expiry;
 mod health;
@@ -18,6 +19,7 @@ mod pattern;
 mod ranking;
 mod search;
 mod stats;
+mod tail;
 
 use std::sync::Arc;
 
@@ -71,6 +73,11 @@ pub async fn scan_bodies(
         Ok(search::scan(hosted, &request)?)
     })
     .await
+}
+
+pub async fn read_tail(hosted: &Arc<HostedGroup>, request: &wire::ReadTail) -> Result<wire::TailPart, Ended> {
+    let request = request.clone();
+    off_thread(hosted, move |hosted| Ok(tail::read(hosted, &request)?)).await
 }
 
 pub async fn count_messages(

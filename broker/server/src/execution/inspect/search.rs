@@ -77,7 +77,7 @@ pub fn scan(hosted: &HostedGroup, request: &wire::ScanBodies) -> Result<wire::Sc
 }
 
 /// The queues of a topic from `first` on, followed by those of its lite topics.
-fn queues<'a>(
+pub(super) fn queues<'a>(
     hosted: &'a HostedGroup,
     topic: &'a TopicView,
     first: u32,

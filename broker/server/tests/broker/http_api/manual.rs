@@ -1,4 +1,4 @@
-//! Runs the `curl` examples of the README and of `docs/reference/http.md` as they are written. A `.curlrc` directs
+//! Runs the `curl` examples of the quickstart and of `docs/reference/http.md` as they are written. A `.curlrc` directs
 //! `localhost:8080` to the test's broker, and makes an HTTP error fail the example.
 
 use std::io::{BufRead as _, BufReader};
@@ -48,8 +48,10 @@ fn the_curl_examples_work_as_written() {
     }
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (open, secured) = (start(1), start_with(1, enforce_access));
-    let printed: String =
-        examples("README.md").iter().map(|example| run(example, &open, directory.path())).collect();
+    let printed: String = examples("docs/start/quickstart.md")
+        .iter()
+        .map(|example| run(example, &open, directory.path()))
+        .collect();
     assert!(printed.contains("\"body\":\"hello\"") && printed.contains("[{\"status\":200}]"), "{printed}");
 
     let examples = examples("docs/reference/http.md");
