@@ -162,7 +162,7 @@ ONE_AT_A_TIME = [
     "jepsen-tests/operation::identity::keycloak_*",
     "jepsen-tests/rocketmq_4::tools_and_clients_*",
 ]
-CONTAINERS = ["jepsen-tests/compose"]
+CONTAINERS = ["jepsen-tests/compose", "jepsen-tests/operation::deployment::the_secured_compose_*"]
 # Started first in their phase, so that none of them runs alone at its end.
 LONG = ["doc", "jepsen-tests/chaos_suite", "jepsen-tests/fuzz/coverage", "jepsen-tests/sim/seeds"]
 # The client suites. Each of their tests runs a second time, as `TEST::three_groups`.

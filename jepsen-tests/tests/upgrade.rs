@@ -108,6 +108,44 @@ async fn leadership_is_moved_between_nodes_of_both_releases_through_either() -> 
     bed.passed().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_secret_file_with_a_byte_order_mark_works_with_brokers_of_both_releases_and_their_commands()
+-> Result<()> {
+    let (old, new) = (released::binary(released::FIFTH)?, binary()?);
+    let mut bed = Bed::stable(|plan| {
+        let (access_key, secret_key) = ("root".to_owned(), "root-secret".to_owned());
+        (plan.binary, plan.administrator) =
+            (old.clone(), Some(ledgermq_client::Credentials { access_key, secret_key }));
+    })
+    .await?;
+    let (directory, endpoint) = (bed.cluster.dir().to_owned(), bed.cluster.access_point(NODES[0])?);
+    std::fs::write(directory.join("root"), "root-secret")?;
+    std::fs::write(directory.join("shop"), "\u{feff}shop-secret\r\n")?;
+    let run = |binary: &std::path::Path, user: &str, line: &str| -> Result<()> {
+        let mut command = std::process::Command::new(binary);
+        command.args(line.split(' ')).args([
+            "--endpoint",
+            &endpoint,
+            "--access-key",
+            user,
+            "--secret-key-file",
+            user,
+        ]);
+        let output = command.current_dir(&directory).output()?;
+        ensure!(output.status.success(), "{}: {}", binary.display(), String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    };
+    run(&old, "root", "admin user create shop --password-file shop")?;
+    run(&new, "shop", "whoami")?;
+    bed.cluster.kill_all(&NODES[..1])?;
+    bed.cluster.set_binary(NODES[0], new.clone());
+    bed.cluster.restart(NODES[0])?;
+    bed.cluster.wait_ready(WITHIN).await?;
+    run(&new, "shop", "whoami")?;
+    run(&old, "shop", "admin whoami")?;
+    bed.passed().await
+}
+
 /// From the old binary to the new one and back, node by node, while the unmodified SDK sends and receives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_rolled_to_this_release_and_back_without_a_failed_send() -> Result<()> {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ledgermq_client::{Client, ClientOptions, ConsumerOptions};
+use ledgermq_client::{ClientOptions, ConsumerOptions};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -69,7 +69,7 @@ pub async fn run(
     let mut tasks = JoinSet::new();
     let mut consumers = Vec::new();
     for _ in 0..spec.consumers {
-        let client = Client::connect(&spec.endpoint, spec.options.clone()).await?;
+        let client = crate::connect(&spec.endpoint, spec.options.clone()).await?;
         let options = ConsumerOptions::new(&spec.group).subscribe(&spec.topic, "*").await_duration(AWAIT);
         let consumer = client.simple_consumer(options);
         for _ in 0..spec.in_flight {

@@ -56,7 +56,7 @@ pub struct DelayedReport {
 }
 
 pub async fn run(spec: &DelayedSpec) -> anyhow::Result<DelayedReport> {
-    let client = Client::connect(&spec.endpoint, spec.options.clone()).await?;
+    let client = crate::connect(&spec.endpoint, spec.options.clone()).await?;
     let producer = client.producer();
     let body = Bytes::from(vec![b'.'; spec.message_size_bytes]);
 

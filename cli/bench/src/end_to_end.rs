@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use ledgermq_client::{Client, ClientOptions, ConsumerOptions, Message};
+use ledgermq_client::{ClientOptions, ConsumerOptions, Message};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -37,9 +37,9 @@ pub struct EndToEndReport {
 }
 
 pub async fn run(spec: &EndToEndSpec) -> anyhow::Result<EndToEndReport> {
-    let producer = Client::connect(&spec.endpoint, spec.options.clone()).await?.producer();
+    let producer = crate::connect(&spec.endpoint, spec.options.clone()).await?.producer();
     let options = ConsumerOptions::new(&spec.group).subscribe(&spec.topic, "*");
-    let consumer = Client::connect(&spec.endpoint, spec.options.clone()).await?.simple_consumer(options);
+    let consumer = crate::connect(&spec.endpoint, spec.options.clone()).await?.simple_consumer(options);
     let body = Bytes::from(vec![b'.'; spec.message_size_bytes]);
     let (mut send, mut arrival) = (LatencyRecorder::new()?, LatencyRecorder::new()?);
     for number in 0..spec.messages.saturating_add(WARM_UP_MESSAGES) {

@@ -53,3 +53,13 @@ pub mod whole_path;
 mod wire;
 
 pub use latency::{Latency, LatencyRecorder};
+
+/// For the loads whose topic the user names.
+async fn connect(
+    access_points: &str,
+    options: ledgermq_client::ClientOptions,
+) -> Result<ledgermq_client::Client, ledgermq_client::ConnectError> {
+    let client = ledgermq_client::Client::connect(access_points, options).await?;
+    client.allow_kafka_names();
+    Ok(client)
+}

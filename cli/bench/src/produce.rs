@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use ledgermq_client::{Client, ClientOptions, Message, Producer};
+use ledgermq_client::{ClientOptions, Message, Producer};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -72,7 +72,7 @@ impl Sender {
         let (endpoint, topic, batch) = (&spec.endpoint, &spec.topic, spec.batch);
         Ok(match spec.protocol {
             Protocol::Grpc => {
-                let producer = Client::connect(endpoint, spec.options.clone()).await?.producer();
+                let producer = crate::connect(endpoint, spec.options.clone()).await?.producer();
                 Self::Grpc { producer, message: Box::new(Message::new(topic, body)), batch }
             }
             Protocol::Remoting => {

@@ -233,8 +233,9 @@ async fn topic(admin: &Admin, command: TopicCommand, yes: bool) -> anyhow::Resul
             let topic = answer.topic.unwrap_or_default();
             let text = if answer.created {
                 format!(
-                    "created topic {name}: {} queues in each of {}",
+                    "created topic {name}: {} {} in each of {}",
                     topic.queues,
+                    if topic.queues == 1 { "queue" } else { "queues" },
                     topic.groups.join(", ")
                 )
             } else {

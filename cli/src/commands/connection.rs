@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 use ledgermq_client::{
-    AccessPoints, BearerToken, Client, ClientOptions, ConnectError, Credentials, ErrorKind, TlsMode,
+    AccessPoints, AdminError, BearerToken, Client, ClientOptions, ConnectError, Credentials, TlsMode,
 };
 use ledgermq_common::config::text::decode;
 use ledgermq_common::input::{self, BYTE_ORDER_MARK};
@@ -99,6 +99,16 @@ impl ConnectionArgs {
         Target::new(&self.applied_to(base)?, &self.namespace, self.timeout_ms)
     }
 
+    /// The options for an address that `flag` names, which must not get the credentials of a context.
+    pub fn options_for(&self, flag: &str) -> anyhow::Result<ClientOptions> {
+        let options = self.target()?.options()?;
+        ensure!(
+            options.credentials.is_none() || self.access_key.as_ref().is_some_and(|user| !user.is_empty()),
+            "the credentials of a context are not sent to {flag}; add --access-key and --secret-key-file"
+        );
+        Ok(options)
+    }
+
     /// For `context add`.
     pub fn as_context(&self) -> anyhow::Result<Context> {
         ensure!(self.context.is_none(), "`context add` takes the name as its argument; remove --context");
@@ -133,8 +143,10 @@ impl ConnectionArgs {
             let secret_key = user.as_ref().map(|user| read_secret_key(user, self.secret_key_file.as_deref()));
             (context.secret_key, context.access_key) = (secret_key.transpose()?, user);
             context.token_file.clone_from(&self.token_file);
-        } else if let (Some(user), Some(path)) = (&context.access_key, &self.secret_key_file) {
-            context.secret_key = Some(read_secret_key(user, Some(path))?);
+        } else if let Some(user) = &context.access_key
+            && (self.secret_key_file.is_some() || std::env::var_os(SECRET_KEY).is_some())
+        {
+            context.secret_key = Some(read_secret_key(user, self.secret_key_file.as_deref())?);
         }
         if self.tls_cert.is_some() {
             (context.tls_cert, context.tls_key) = (self.tls_cert.clone(), self.tls_key.clone());
@@ -284,7 +296,7 @@ impl Target {
         if let (Some(secret_key), Some(user)) = (self.marked_secret_key.clone(), &self.options.credentials) {
             let is_unknown = match client.admin().show_permissions(ShowPermissionsRequest::default()).await {
                 Ok(shown) => shown.user.is_empty() && shown.access_mode != "disabled",
-                Err(error) => ledgermq_client::Error::from(error).kind() == ErrorKind::Unauthenticated,
+                Err(error) => matches!(error, AdminError::Failed { .. }),
             };
             if is_unknown {
                 let credentials = Some(Credentials { access_key: user.access_key.clone(), secret_key });
@@ -368,5 +380,9 @@ fn read_secret_key(user: &str, file: Option<&Path>) -> anyhow::Result<String> {
     let unreadable = || format!("cannot read the secret key of user {user} from {}", path.display());
     let content = input::read_file(path, input::SECRET_BYTES_MAX).with_context(unreadable)?;
     let mark = if content.starts_with(BYTE_ORDER_MARK.as_bytes()) { BYTE_ORDER_MARK } else { "" };
-    Ok(format!("{mark}{}", decode(&content).with_context(unreadable)?).trim().to_owned())
+    let text = decode(&content).with_context(unreadable)?;
+    if text.trim().is_empty() {
+        output::note(format_args!("warning: {} has no secret key", path.display()));
+    }
+    Ok(format!("{mark}{text}").trim().to_owned())
 }

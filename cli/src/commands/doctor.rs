@@ -82,8 +82,16 @@ async fn examine(connection: &ConnectionArgs) -> Result<(HealthReport, String), 
     );
     match (report, status) {
         (Ok(mut report), status) => {
-            let notices =
-                closed.into_iter().map(|finding| Finding { severity: Severity::Notice.into(), ..finding });
+            // Another access point has responded, so the endpoint names a cluster.
+            let notices = closed.into_iter().map(|finding| {
+                let remedy = match finding.code.as_str() {
+                    "connection_refused" => {
+                        "Start the node. If it has exited, its log has the reason.".to_owned()
+                    }
+                    _ => finding.remedy,
+                };
+                Finding { severity: Severity::Notice.into(), remedy, ..finding }
+            });
             report.findings.extend(notices);
             Ok((report, status.map_or_else(|error| error.to_string(), |status| summary(&status))))
         }

@@ -20,7 +20,9 @@ pub struct HealthArgs {
 
 pub async fn run(arguments: HealthArgs) -> anyhow::Result<ExitCode> {
     let path = if arguments.live { "/livez" } else { "/readyz" };
-    let answer = http_get(&arguments.endpoint, path).await?;
+    let endpoint = super::endpoint::Endpoint::parse(&arguments.endpoint)?;
+    anyhow::ensure!(endpoint.uses_tls != Some(true), "the health port has no TLS; use http://, or no scheme");
+    let answer = http_get(&endpoint.access_points, path).await?;
     output::line(answer.body.trim())?;
     Ok(if answer.status == 200 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

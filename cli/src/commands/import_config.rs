@@ -59,16 +59,16 @@ pub async fn run(arguments: ImportConfigArgs) -> anyhow::Result<ExitCode> {
             accounts.context("cannot read the users; --users-from needs ACL 2.0 and a super user")?,
         );
     }
-    let admin = if arguments.dry_run { None } else { Some(arguments.connection.connect().await?.admin()) };
     let remoting = match &arguments.to {
         Some(name_servers) => {
-            Some(Cluster::new(name_servers, arguments.connection.target()?.options()?.credentials))
+            Some(Cluster::new(name_servers, arguments.connection.options_for("--to")?.credentials))
         }
         None => {
             plan.omit_switches();
             None
         }
     };
+    let admin = if arguments.dry_run { None } else { Some(arguments.connection.connect().await?.admin()) };
     let is_whole = apply(&plan, admin.as_ref(), remoting.as_ref()).await?;
     print_remainder(&plan)?;
     Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -179,7 +179,7 @@ impl Cli {
             Command::Top(arguments) => block_on(top::run(arguments)),
             Command::Config(command) => config::run(&command),
             Command::Dev(arguments) => block_on(dev::run(arguments)),
-            Command::Demo(arguments) => block_on(demo::run(arguments)),
+            Command::Demo(arguments) => block_on(demo::run(arguments)).inspect(|_| build_notice::print()),
             #[cfg(feature = "chaos")]
             Command::Chaos(command) => {
                 block_on_with_workers(1, chaos::run(command, Box::pin(asked_to_stop())))
@@ -200,7 +200,7 @@ impl Cli {
             Command::Send(arguments) => block_on(send::run(arguments)),
             Command::Receive(arguments) => block_on(receive::run(arguments)),
             Command::Latest(arguments) => block_on(latest::run(arguments)),
-            Command::Bench(command) => bench::run(command),
+            Command::Bench(command) => bench::run(command).inspect(|_| build_notice::print()),
             Command::Completions(arguments) => shell_help::completions(&arguments),
             Command::Man(arguments) => shell_help::man(&arguments),
         }

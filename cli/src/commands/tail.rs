@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use ledgermq_client::{Admin, AdminError, ErrorKind};
+use ledgermq_client::{Admin, AdminError};
 use ledgermq_proto::admin as wire;
 use ledgermq_schemas::{NO_REGISTRY, SchemaFile};
 use serde_json::json;
@@ -56,7 +56,7 @@ pub struct TailArgs {
     /// Stop after this many messages.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Stop at the end of the topic.
+    /// Stop at the present end of the topic.
     #[arg(long)]
     no_follow: bool,
     /// Print one JSON object per message.
@@ -98,6 +98,7 @@ pub async fn run(arguments: TailArgs) -> anyhow::Result<ExitCode> {
         tags: tags(arguments.filter.as_deref().unwrap_or_default()),
         sql: arguments.sql.clone().unwrap_or_default(),
         decode: !arguments.raw && arguments.schema.is_none(),
+        stop_at_end: arguments.no_follow,
         after: Vec::new(),
     };
     let is_condition = |tag: &String| tag.contains(['=', '<', '>']) && tag.contains(' ');
@@ -154,14 +155,7 @@ async fn next_page(
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Err(error) => {
-                let error = ledgermq_client::Error::from(error);
-                anyhow::ensure!(
-                    error.kind() != ErrorKind::Unsupported,
-                    "{error}; `tail` needs release 0.6.0 on all nodes"
-                );
-                return Err(error.into());
-            }
+            Err(error) => return Err(error.into()),
         }
     }
 }

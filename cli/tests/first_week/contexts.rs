@@ -33,6 +33,9 @@ async fn a_context_gives_its_credentials_only_to_its_own_endpoint() {
         let shown = shell.run(shown);
         assert!(shown.contains("user root") && !shown.contains("root-secret"), "{shown}");
     }
+    shell
+        .write("subscriptionGroup.json", r#"{"subscriptionGroupTable":{"billing":{"groupName":"billing"}}}"#);
+    shell.fails("import-config subscriptionGroup.json --to 127.0.0.1:1", "not sent to --to");
     let anonymous = shell.pipe(b"", &format!("topic list --endpoint {endpoint}"));
     assert!(!anonymous.is_success && anonymous.errors.contains("no user is named"), "{anonymous:?}");
     shell.variables = vec![("LEDGERMQ_ENDPOINT", endpoint)];

@@ -2,6 +2,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 
 use ledgermq::cluster::Member::Broker;
 use ledgermq::cluster::{Cluster, ClusterPlan};
+use ledgermq_client::Client;
+use ledgermq_proto::admin::TailMessagesRequest;
 use serde_json::Value;
 
 use crate::{PATIENCE, Running, Shell};
@@ -41,6 +43,29 @@ async fn lines_are_sent_in_order_and_tail_consumes_none() {
     assert_eq!(shown["consumptions"], serde_json::json!([]));
     assert_eq!(sorted(&shell.run("receive --topic orders.eu --group billing.eu --count 702")), sorted(&all));
     shell.run("group reset billing.eu orders.eu --to 1h");
+    let measured = shell
+        .pipe(b"", "bench produce --topic orders.eu --duration 1s --warm-up 0s --producers 1 --in-flight 1");
+    assert!(
+        measured.is_success && measured.errors.contains("unoptimised") != ledgermq_broker::IS_OPTIMISED,
+        "{measured:?}"
+    );
+}
+
+#[tokio::test]
+async fn tail_keeps_its_start_and_its_end_while_messages_arrive() {
+    let (shell, cluster) = start(|_| {}).await;
+    shell.run("topic create orders");
+    shell.run("send --topic orders --body early");
+    let admin = Client::connect(&cluster.broker_access_points(), cluster.options()).await.unwrap().admin();
+    for (from_ms, stop_at_end, expected) in [(0, true, 1), (0, false, 3), (u64::MAX, false, 0)] {
+        let topic = "orders".to_owned();
+        let request =
+            TailMessagesRequest { topic, from_ms: Some(from_ms), stop_at_end, ..Default::default() };
+        let after = admin.tail_messages(request.clone()).await.unwrap().next;
+        shell.run("send --topic orders --body late");
+        let page = admin.tail_messages(TailMessagesRequest { after, ..request }).await.unwrap();
+        assert_eq!((page.messages.len(), page.has_more), (expected, false));
+    }
 }
 
 #[tokio::test]

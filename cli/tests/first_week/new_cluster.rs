@@ -60,7 +60,7 @@ fn the_cluster_works_with_its_context_and_names_what_a_command_lacks() {
     });
     let deadline = Instant::now() + PATIENCE;
     for host in &hosts {
-        while !shell.pipe(b"", &format!("health --endpoint {host}:8083")).is_success {
+        while !shell.pipe(b"", &format!("health --endpoint http://{host}:8083")).is_success {
             assert!(Instant::now() < deadline, "{host} is not ready");
         }
     }

@@ -360,11 +360,12 @@ async fn a_started_copy_of_a_disk_does_not_displace_the_original() -> Result<()>
     eventually(async || refused(restore(&bed, archive, &["--check"]), "has several histories")).await?;
     bed.cluster.kill(Broker(1))?;
     send(&mut drill, "last").await?;
-    has_object(archive, "<last 19>").await?;
+    // The messages are sent in the order of their texts.
+    has_object(archive, "<last 9>").await?;
     drill.passed().await?;
     start(&mut bed, &[1]).await?;
     sent.extend(send(&mut bed, "after").await?);
-    has_object(archive, "<after 19>").await?;
+    has_object(archive, "<after 9>").await?;
 
     empty(&mut bed, &[1])?;
     bed.cluster.override_setting("archive.url=".to_owned());

@@ -34,6 +34,7 @@ pub async fn page(cluster: &Cluster, request: wire::TailMessagesRequest) -> Resu
             from_ms: request.from_ms,
             offset: request.offset,
             queue,
+            stop_at_end: request.stop_at_end,
             tags: request.tags.clone(),
             sql: request.sql.clone(),
             after: (!request.after.is_empty()).then(|| cursor_of(group)),

@@ -187,7 +187,6 @@ pub struct DelayedArgs {
 }
 
 pub fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
-    super::build_notice::print();
     match command {
         BenchCommand::Produce(arguments) => {
             on_threads(arguments.run.threads, async move { show(&arguments.run, produce(&arguments).await?) })
@@ -231,7 +230,10 @@ async fn produce(arguments: &ProduceArgs) -> anyhow::Result<Value> {
     let spec = ProduceSpec {
         protocol,
         endpoint: endpoint.clone(),
-        options: run.connection.target()?.options()?,
+        options: match arguments.protocol {
+            Protocol::Grpc => run.connection.target()?.options()?,
+            Protocol::Remoting => run.connection.options_for("--name-servers")?,
+        },
         topic: run.topic.clone(),
         message_size_bytes: arguments.message_size,
         in_flight: arguments.in_flight,

@@ -72,7 +72,6 @@ pub async fn run(arguments: DemoArgs) -> anyhow::Result<ExitCode> {
             arguments.kills
         );
     }
-    super::build_notice::print();
     let binary = std::env::current_exe().context("cannot determine the path of the ledgermq executable")?;
     let dir = tempfile::Builder::new().prefix("ledgermq-demo-").tempdir()?;
     let mut cluster = Cluster::start(ClusterPlan::new(binary, dir.path()))?;

@@ -34,12 +34,17 @@ pub fn read(hosted: &HostedGroup, request: &wire::ReadTail) -> Result<wire::Tail
     let mut readers = open(hosted, &topic, request, &mut part)?;
     if request.after.is_some() {
         merge(hosted, &topic, &wanted, &mut readers, &mut part)?;
+        // The start may be in the future.
+        part.messages.retain(|message| message.stored_ms >= request.from_ms);
     }
     part.has_more = readers.iter().any(|reader| reader.next < reader.end);
     part.next = Some(wire::TailCursor {
         group: hosted.name.to_string(),
         created_ms: topic.created_at.get(),
-        positions: readers.iter().map(|of| Position { queue: of.queue.get(), offset: of.next }).collect(),
+        positions: readers
+            .iter()
+            .map(|of| Position { queue: of.queue.get(), offset: of.next, end: of.end })
+            .collect(),
     });
     Ok(part)
 }
@@ -66,8 +71,8 @@ fn open(
         let why = format!("topic {} was deleted and created again; follow it anew", topic.name);
         return Err(Refused::new(Code::BadRequest, why));
     }
-    let known = after.iter().flat_map(|after| &after.positions).map(|at| (at.queue, at.offset));
-    let known: BTreeMap<u32, u64> = known.collect();
+    let known = after.iter().flat_map(|after| &after.positions).map(|at| (at.queue, at));
+    let known: BTreeMap<u32, &Position> = known.collect();
     let selected = queues(hosted, topic, request.queue.unwrap_or(0))
         .take_while(|queue| request.queue.is_none_or(|only| only == queue.get()));
     let mut readers = Vec::new();
@@ -79,7 +84,7 @@ fn open(
         }
         let Some(bounds) = hosted.state.queue_bounds(topic.id, queue) else { continue };
         let next = match (after, request.offset, request.from_ms) {
-            (Some(_), _, _) => known.get(&queue.get()).copied(),
+            (Some(_), _, _) => known.get(&queue.get()).map(|at| at.offset),
             (None, Some(offset), _) => Some(offset),
             (None, None, Some(ms)) => {
                 hosted.state.offset_at(topic.id, queue, UnixMillis(ms)).map(QueueOffset::get)
@@ -87,13 +92,14 @@ fn open(
             (None, None, None) => Some(bounds.stable_end),
         };
         let next = next.unwrap_or(bounds.start);
-        part.deleted += bounds.start.saturating_sub(next);
-        readers.push(Reader {
-            queue,
-            next: next.max(bounds.start),
-            end: bounds.stable_end,
-            entries: VecDeque::new(),
-        });
+        let end = match after {
+            Some(_) if request.stop_at_end => {
+                known.get(&queue.get()).map_or(0, |at| at.end).min(bounds.stable_end)
+            }
+            _ => bounds.stable_end,
+        };
+        part.deleted += bounds.start.min(end).saturating_sub(next);
+        readers.push(Reader { queue, next: next.max(bounds.start), end, entries: VecDeque::new() });
     }
     Ok(readers)
 }
