@@ -24,7 +24,17 @@ from pathlib import Path
 
 import sandbox
 from packages import SMALL_SEGMENTS, Host, stop
-from sandbox import CHECKOUT, DEPLOY, WORK, attempt, check, rejected, run, step, wait_for
+from sandbox import (
+    CHECKOUT,
+    DEPLOY,
+    WORK,
+    attempt,
+    check,
+    rejected,
+    run,
+    step,
+    wait_for,
+)
 
 SECURE_PAGE = "docs/operate/secure-cluster.md"
 COMMANDS_MAX = 5
