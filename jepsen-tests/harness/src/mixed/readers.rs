@@ -13,6 +13,7 @@ use super::clients::kafka::KafkaReader;
 use super::clients::kafka_group::Membership;
 use super::clients::mqtt::MqttReader;
 use super::clients::remoting::RemotingReader;
+use super::clients::tail::TailReader;
 use super::clients::{AFTER_ERROR, Reader, Settlement, attempt};
 use super::context::{Actor, Context, READER, Topic};
 use super::features::Feature::{self, Grpc, Http, Kafka, Mqtt, Remoting};
@@ -86,26 +87,27 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     }
 }
 
-/// Starts a new consumer group of each protocol that has them. Returns their subscribers.
+/// Starts a new consumer group of each protocol that has them, and a tail. Returns their subscribers.
 pub fn start_late(context: &Arc<Context>, topic: Topic, role: &str, tasks: &mut JoinSet<()>) -> Vec<usize> {
     let mut subscribers = Vec::new();
-    let mut subscribe = |protocol, order| {
+    let mut subscribe = |protocol, role: &str, order| {
         let actor = Actor { is_plain: true, ..Actor::new(context, protocol, role, topic, READER) };
         let (actor, subscriber) = subscribed(actor, order, Some(context.now()));
         subscribers.push(subscriber);
         (actor, subscriber)
     };
     if context.has(Grpc) {
-        tasks.spawn(run(SimpleReader::default(), subscribe(Grpc, lease_order(topic))));
+        tasks.spawn(run(SimpleReader::default(), subscribe(Grpc, role, lease_order(topic))));
+        tasks.spawn(run(TailReader::default(), subscribe(Grpc, &format!("{role}-tail"), Order::Queue)));
     }
     if context.has(Http) {
-        tasks.spawn(run(HttpReader::default(), subscribe(Http, lease_order(topic))));
+        tasks.spawn(run(HttpReader::default(), subscribe(Http, role, lease_order(topic))));
     }
     if context.has(Remoting) {
-        tasks.spawn(run(RemotingReader::default(), subscribe(Remoting, Order::Queue)));
+        tasks.spawn(run(RemotingReader::default(), subscribe(Remoting, role, Order::Queue)));
     }
     if context.kafka_reads(topic) {
-        tasks.spawn(run(KafkaReader::default(), subscribe(Kafka, Order::Queue)));
+        tasks.spawn(run(KafkaReader::default(), subscribe(Kafka, role, Order::Queue)));
     }
     subscribers
 }

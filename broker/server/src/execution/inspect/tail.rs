@@ -68,7 +68,7 @@ fn open(
 ) -> Result<Vec<Reader>, Refused> {
     let after = request.after.as_ref();
     if after.is_some_and(|after| ![0, topic.created_at.get()].contains(&after.created_ms)) {
-        let why = format!("topic {} was deleted and created again; follow it anew", topic.name);
+        let why = format!("topic {} was deleted and created again; start a new tail", topic.name);
         return Err(Refused::new(Code::BadRequest, why));
     }
     let known = after.iter().flat_map(|after| &after.positions).map(|at| (at.queue, at));

@@ -27,7 +27,7 @@ const JOINED_RECEIVES: usize = 8;
 pub struct Sdk(Option<Client>);
 
 impl Sdk {
-    async fn client(&mut self, actor: &mut Actor) -> anyhow::Result<Client> {
+    pub async fn client(&mut self, actor: &mut Actor) -> anyhow::Result<Client> {
         if let Some(client) = &self.0 {
             return Ok(client.clone());
         }

@@ -7,6 +7,7 @@ pub mod kafka_admin;
 pub mod kafka_group;
 pub mod mqtt;
 pub mod remoting;
+pub mod tail;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
