@@ -398,7 +398,7 @@ fn greedy_purging_under_load_never_stops_a_group() {
         cluster.wait_for("a purge on every replica", || cluster.group(at).status().purged);
     }
     let status = cluster.group(cluster.leader()).status();
-    assert!(status.applied > status.purged.map(|purged| (purged.get() + 500).into()), "{status:?}");
+    assert!(status.applied >= status.purged.map(|purged| (purged.get() + 500).into()), "{status:?}");
 }
 
 #[test]

@@ -36,6 +36,10 @@ async fn archived(bed: &Bed, archive: &Path) -> Result<Value> {
         let admin = connect(&bed.cluster.broker_access_points()).await?.admin();
         since_ms = eventually(async || Ok(admin.create_cut(CreateCutRequest {}).await?)).await?.at_ms;
     }
+    archived_since(bed, archive, since_ms).await
+}
+
+async fn archived_since(bed: &Bed, archive: &Path, since_ms: u64) -> Result<Value> {
     eventually(async || {
         let checked = restore(bed, archive, &["--check"])?;
         ensure!(checked["to_ms"].as_u64() >= Some(since_ms), "{checked}");
@@ -349,10 +353,14 @@ async fn a_started_copy_of_a_disk_does_not_displace_the_original() -> Result<()>
     let [from, to] = [&bed, &drill].map(|bed| bed.cluster.data_dir(Broker(1)));
     ensure!(std::process::Command::new("cp").arg("-a").args([from, to]).status()?.success());
     start(&mut drill, &[1]).await?;
-    for round in ["drill", "more", "most"] {
+    for round in ["drill", "more"] {
         send(&mut drill, round).await?;
     }
-    archived(&drill, archive).await?;
+    // The copy writes the head only after a change, so the time must precede its last one.
+    let since_ms = SystemClock.now().get();
+    send(&mut drill, "most").await?;
+    has_object(archive, "<most 9>").await?;
+    archived_since(&drill, archive, since_ms).await?;
 
     // The original stays idle. The copy writes the head last, and the original restarts.
     bed.cluster.resume(Broker(1))?;
