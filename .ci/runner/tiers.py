@@ -84,7 +84,7 @@ NOT_IN_GATE = {
             "jepsen-tests/alert_rules",
             "jepsen-tests/observability::console",
         ],
-        "needs Keycloak, HAProxy or openssl": ["jepsen-tests/operation::identity"],
+        "needs Keycloak, HAProxy or openssl": ["jepsen-tests/operation::identity", "cli/access::stale_trust"],
     },
     "deployment": {
         "needs root for packages or containers": ["jepsen-tests/compose", "jepsen-tests/operation::deployment"],

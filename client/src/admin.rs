@@ -319,6 +319,8 @@ impl Admin {
         pub fn change_role(ChangeRoleRequest) -> ChangeUserResponse, "change role";
         /// Returns a page of the roles, with their rules and members.
         pub fn list_roles(ListRolesRequest) -> RolePage, "list roles";
+        /// Returns the brokers that do not confirm a change of users or roles, and may still serve a revoked credential.
+        pub fn show_access_propagation(ShowAccessPropagationRequest) -> AccessPropagation, "show access propagation";
         /// Makes a topic store the MQTT topic names whose first level is its name.
         pub fn bind_device_topic(BindDeviceTopicRequest) -> DeviceBindings, "bind MQTT topic";
         /// Returns those names to the default topic.

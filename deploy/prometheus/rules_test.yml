@@ -401,6 +401,27 @@ tests:
               description: "The node keeps using the previous credentials, but would fail to restart. Its log reports the invalid file and the reason."
               runbook: "docs/operate/runbooks.md#ledgermqpeercertificateunusable"
 
+  - name: a start or a short outage is no alarm, a list that stays expired is
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_trust_stale{instance="broker-1:8083",source="users"}'
+        values: "0 0 0 0 1 1"
+      - series: 'ledgermq_trust_stale{instance="broker-2:8083",source="crl",name="CN=Issuing"}'
+        values: "0 1x4"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: LedgerMQTrustStale
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              instance: broker-2:8083
+              source: crl
+              name: CN=Issuing
+            exp_annotations:
+              summary: "broker-2:8083 has a stale source of trust: crl CN=Issuing"
+              description: "A revocation may not have reached this node. Its /readyz and `ledgermq doctor` say why. With access.refuse_stale_trust it may also refuse clients."
+              runbook: "docs/operate/runbooks.md#ledgermqtruststale"
+
   - name: a drain for maintenance is no alarm, a forgotten one is
     interval: 1m
     input_series:

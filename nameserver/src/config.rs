@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ledgermq_edge::policy::users::settings::AccessMode;
+use ledgermq_edge::policy::users::settings::{AccessMode, StalenessPolicy, USERS_MAX_AGE_S_DEFAULT};
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
 use ledgermq_listener::settings::{ClientCertificatesSection, PortName, ProxyProtocolSection};
-use ledgermq_oidc::OidcSection;
+use ledgermq_oidc::{IssuerEntry, OidcSection};
 use ledgermq_peers::{InvalidSetting, PeerTlsMode, PeerTlsSection, settings};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,8 @@ pub struct NameserverConfig {
     pub client_certificates: ClientCertificatesSection,
     pub proxy_protocol: ProxyProtocolSection,
     pub oidc: OidcSection,
+    /// As for brokers.
+    pub oidc_issuers: Vec<IssuerEntry>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +71,7 @@ pub struct RegistrySection {
     pub require_authentication: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessSection {
     /// Authentication and authorization of clients and administrators: `disabled`, `permissive` or
@@ -77,6 +79,23 @@ pub struct AccessSection {
     pub mode: AccessMode,
     /// The same key file as the brokers' `access.key_file`.
     pub key_file: String,
+    /// As for brokers.
+    pub refuse_stale_trust: bool,
+    /// As for brokers.
+    pub users_max_age_s: u64,
+}
+
+impl Default for AccessSection {
+    fn default() -> Self {
+        let (mode, key_file) = Default::default();
+        Self { mode, key_file, refuse_stale_trust: false, users_max_age_s: USERS_MAX_AGE_S_DEFAULT }
+    }
+}
+
+impl AccessSection {
+    pub fn staleness(&self) -> StalenessPolicy {
+        StalenessPolicy { refuses: self.refuse_stale_trust, users_max_age_s: self.users_max_age_s }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,8 +118,8 @@ pub struct TlsSection {
     pub cert: String,
     /// PEM file of the private key.
     pub key: String,
-    /// Directory that stores the self-signed certificate. If empty, a new certificate is generated at each
-    /// start.
+    /// Directory that stores the self-signed certificate, and a copy of the revocation lists in force. If empty, a new
+    /// certificate is generated at each start.
     pub directory: PathBuf,
 }
 
@@ -183,7 +202,8 @@ impl NameserverConfig {
         self.peer_tls.validate()?;
         self.client_certificates.validate(self.tls.mode != TlsModeSetting::Disabled)?;
         self.proxy_protocol.sources()?;
-        self.oidc.validate()?;
+        self.oidc.validate_with(&self.oidc_issuers)?;
+        self.access.staleness().validate()?;
         if self.client_certificates.required.contains(&PortName::Client)
             && self.peer_tls.mode == PeerTlsMode::Disabled
         {

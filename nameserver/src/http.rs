@@ -18,7 +18,7 @@ use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_edge::request::topology::Topology as _;
 use ledgermq_listener::{Admission, ServedCertificate};
-use ledgermq_monitoring::{Exposition, metrics};
+use ledgermq_monitoring::{Exposition, metrics, trust};
 use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
 
@@ -73,6 +73,7 @@ async fn metrics(State(shown): State<Shown>) -> impl IntoResponse {
     out.value(metrics::ledgermq_nameserver_registrations_refused_total, counters.refused.load(Relaxed));
     out.value(metrics::ledgermq_nameserver_registrations_expired_total, counters.expired.load(Relaxed));
     shown.peer_tls.expose(&mut out);
+    trust::expose(&[shown.guard.trust_statuses(), shown.admission.trust_statuses()].concat(), &mut out);
     out.optional(metrics::ledgermq_client_certificate_expires_seconds, shown.certificate.expires_s());
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], out.into_text())
 }

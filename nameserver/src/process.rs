@@ -67,9 +67,16 @@ pub enum StartError {
 pub fn check_files(config: &NameserverConfig) -> anyhow::Result<Vec<String>> {
     PeerTls::load(&config.peer_tls)?;
     let (guard, admission) = access(config)?;
+    if !config.tls.directory.as_os_str().is_empty() {
+        admission.compare_lists_with(&config.tls.directory)?;
+    }
     let mut warnings = admission.warnings();
     warnings.extend(tls_mode(config, None).check_files().context("tls")?);
-    warnings.extend(check_oidc(&guard, &config.oidc, config.tls.mode == TlsModeSetting::Enforcing));
+    warnings.extend(check_oidc(
+        &guard,
+        (&config.oidc, &config.oidc_issuers),
+        config.tls.mode == TlsModeSetting::Enforcing,
+    ));
     if config.tls.mode == TlsModeSetting::Enforcing && config.peer_tls.mode == PeerTlsMode::Disabled {
         warnings.push(
             "tls.mode is enforcing and peer_tls.mode is disabled, so no broker can register".to_owned(),
@@ -79,7 +86,9 @@ pub fn check_files(config: &NameserverConfig) -> anyhow::Result<Vec<String>> {
 }
 
 fn access(config: &NameserverConfig) -> Result<(Arc<Guard>, Arc<Admission>), Box<StartError>> {
-    let guard = load_guard(config.access.mode, &config.access.key_file, &config.oidc);
+    let access = &config.access;
+    let guard =
+        load_guard(access.mode, &access.key_file, access.staleness(), (&config.oidc, &config.oidc_issuers));
     let guard = Arc::new(
         guard.map_err(|(key, value, reason)| StartError::from(InvalidValue { key, value, reason }))?,
     );
@@ -88,8 +97,13 @@ fn access(config: &NameserverConfig) -> Result<(Arc<Guard>, Arc<Admission>), Box
         move |from, certificate: &str, why: &str| told.note_closed_connection(from, certificate, why);
     Ok((
         guard,
-        Admission::load(&config.client_certificates, &config.proxy_protocol, on_rejected)
-            .map_err(StartError::from)?,
+        Admission::load(
+            &config.client_certificates,
+            &config.proxy_protocol,
+            access.refuse_stale_trust,
+            on_rejected,
+        )
+        .map_err(StartError::from)?,
     ))
 }
 
@@ -124,6 +138,9 @@ impl Nameserver {
                 warn!(%error, "failed to raise the open file limit");
                 1024
             });
+            if !config.tls.directory.as_os_str().is_empty() {
+                admission.keep_lists_in(&config.tls.directory).map_err(StartError::from)?;
+            }
             let limits = ListenerLimits::default().within_open_files(open_files, 1);
             let listener =
                 ClientListener::bind(checked.client, tls_mode(&config, certificate_dir.as_ref()), limits)

@@ -113,6 +113,7 @@ macro_rules! admin_calls {
         test_principal(TestPrincipalRequest) -> TestAclResponse { plain roles::test }
         change_role(ChangeRoleRequest) -> ChangeUserResponse { plain roles::change }
         list_roles(ListRolesRequest) -> RolePage { plain roles::list }
+        show_access_propagation(ShowAccessPropagationRequest) -> AccessPropagation { plain users::propagation::show }
         list_audit(ListAuditRequest) -> ListAuditResponse { plain audit::list }
         list_audit_events(ListAuditEventsRequest) -> AuditEventPage { plain audit::list_events }
 

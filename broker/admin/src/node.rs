@@ -36,6 +36,9 @@ pub trait Node: Send + Sync + 'static {
         request: &wire::ListClientsRequest,
     ) -> Vec<(u64, PeerReply<wire::ClientPage>)>;
 
+    /// Whether each other node has that change of users or roles, by its id.
+    async fn peer_access(&self, changed: u64) -> Vec<(u64, PeerReply<wire::AccessPropagation>)>;
+
     async fn cluster_status(&self) -> wire::ClusterStatusResponse;
 
     fn placement(&self) -> Placement;

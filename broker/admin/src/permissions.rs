@@ -7,6 +7,9 @@ use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::query_messages_request::By;
 
+/// A request code of RocketMQ 4.
+const GET_CONSUMER_RUNNING_INFO: i32 = 307;
+
 pub trait AdminRequest: Send + Sync {
     fn intent(&self) -> Intent<'_>;
 
@@ -132,7 +135,9 @@ permissions! {
     CreateCutRequest: |_| TakeBackup;
     ListProducersRequest: |_| InspectCluster, node flag: only_by_this_node;
     ListProducerPageRequest: |_| InspectCluster, node flag: only_by_this_node;
-    AskClientRequest: |_| OperateCluster, node flag: only_by_this_node;
+    // With any other code, the client takes the body for a message.
+    AskClientRequest: |it| if it.code == GET_CONSUMER_RUNNING_INFO { OperateCluster } else { AdministerCluster },
+        node flag: only_by_this_node;
 
     // A binding moves subjects away from the default topic and its permissions.
     BindDeviceTopicRequest: |_| OperateCluster;
@@ -156,6 +161,8 @@ permissions! {
     TestPrincipalRequest: |_| InspectAccess;
     ChangeRoleRequest: |_| AdministerAccess;
     ListRolesRequest: |_| InspectAccess;
+    // It is the second step of a change.
+    ShowAccessPropagationRequest: |_| AdministerAccess, node flag: only_by_this_node;
     ListAuditRequest: |_| InspectAudit;
     ListAuditEventsRequest: |_| InspectAudit;
 }

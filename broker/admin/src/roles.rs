@@ -43,7 +43,7 @@ pub async fn change(cluster: &Cluster, request: wire::ChangeRoleRequest) -> Resu
         let deed = Some(stored_event(cluster.context(), text));
         let command = wire::ChangeStoredRole { change: Some(request), deed };
         let changed = cluster.operate(&cluster.home()?, Operation::ChangeRole(command)).await?;
-        Ok(await_propagation(cluster, changed).await)
+        Ok(await_propagation(cluster, changed, change == RoleChange::Create).await)
     };
     record_failure(cluster, event, changed.await).await
 }

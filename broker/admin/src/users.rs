@@ -6,8 +6,7 @@
 //! or password it fails as already existing.
 
 mod amendments;
-
-use std::time::Duration;
+pub(crate) mod propagation;
 
 use bytes::Bytes;
 use ledgermq_access::principal::check_principal;
@@ -20,13 +19,10 @@ use ledgermq_edge::request::answer_by;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change;
 use ledgermq_proto::admin::group_operation::Operation;
-use tokio::time::Instant;
 
+pub(crate) use self::propagation::await_propagation;
 use crate::audit::{record_failure, stored_event};
 use crate::{Cluster, Error, ErrorKind, Result};
-
-/// A change returns once this node enforces it, or after this time.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The log entry that changes a user contains the audit event, so these steps need no [`crate::Change`].
 impl Cluster {
@@ -142,19 +138,7 @@ async fn store(
             }
             changed => changed?,
         };
-    Ok(await_propagation(cluster, changed).await)
-}
-
-pub(crate) async fn await_propagation(
-    cluster: &Cluster,
-    changed: wire::ChangeUserResponse,
-) -> wire::ChangeUserResponse {
-    let guard = cluster.edge().guard();
-    if guard.is_on() {
-        let deadline = cluster.context().deadline.min(Instant::now() + PROPAGATION_TIMEOUT);
-        guard.has_heard(changed.changed, deadline).await;
-    }
-    changed
+    Ok(await_propagation(cluster, changed, matches!(request.change, Some(Change::Create(_)))).await)
 }
 
 /// Lets the entries that `replaces` selects by whether they deny take the place of any Deny rule. Each gets two entries

@@ -180,6 +180,11 @@ impl GroupBackup {
         Entries { chunks: ChunkReader::new(&self.store, files.collect()), next_index: Some(index) }
     }
 
+    /// The log after this entry, or after the snapshot if that is later.
+    pub fn entries_after(&self, index: u64) -> Entries {
+        self.entries_from(self.start.next_index.max(index + 1))
+    }
+
     pub fn snapshot_file(&self) -> Option<ChunkReader> {
         (!self.start.snapshot.is_empty()).then(|| ChunkReader::new(&self.store, self.start.snapshot.clone()))
     }

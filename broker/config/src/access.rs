@@ -1,5 +1,6 @@
 //! The section `[access]`.
 
+use ledgermq_edge::policy::users::settings::{StalenessPolicy, USERS_MAX_AGE_S_DEFAULT};
 use serde::{Deserialize, Serialize};
 
 use crate::{AccessMode, BrokerConfig, InvalidValue, RETENTION_S_MAX, TlsModeSetting, refused, within};
@@ -24,6 +25,12 @@ pub struct AccessSection {
     pub first_administrator_file: String,
     /// Days for which audit events are kept, whatever `topics.retention_bytes` is; 0 means forever.
     pub audit_retention_days: u64,
+    /// Whether to refuse clients when a revocation may be missing: all clients while the copy of the users is stale,
+    /// the certificates of an authority without a current list in `client_certificates.crl`, and the tokens of a
+    /// replaced key that the issuer publishes again. If false, they are served. An alert fires either way.
+    pub refuse_stale_trust: bool,
+    /// This node's copy of the users and roles is stale if the home group has not confirmed it for this long.
+    pub users_max_age_s: u64,
 }
 
 impl Default for AccessSection {
@@ -33,11 +40,17 @@ impl Default for AccessSection {
             key_file: String::new(),
             first_administrator_file: String::new(),
             audit_retention_days: 366,
+            refuse_stale_trust: false,
+            users_max_age_s: USERS_MAX_AGE_S_DEFAULT,
         }
     }
 }
 
 impl AccessSection {
+    pub fn staleness(&self) -> StalenessPolicy {
+        StalenessPolicy { refuses: self.refuse_stale_trust, users_max_age_s: self.users_max_age_s }
+    }
+
     pub fn audit_retention_ms(&self) -> u64 {
         self.audit_retention_days * DAY_S * 1_000
     }
@@ -53,8 +66,9 @@ impl AccessSection {
 impl BrokerConfig {
     pub(crate) fn validate_access(&self) -> Result<(), InvalidValue> {
         self.access.validate()?;
+        self.access.staleness().validate()?;
         self.client_certificates.validate(self.tls.mode != TlsModeSetting::Disabled)?;
         self.proxy_protocol.sources()?;
-        Ok(self.oidc.validate()?)
+        Ok(self.oidc.validate_with(&self.oidc_issuers)?)
     }
 }

@@ -40,7 +40,7 @@ use ledgermq_common::NodeId;
 pub use ledgermq_edge::policy::users::settings::AccessMode;
 use ledgermq_grpc::route::RouteEndpoints;
 pub use ledgermq_listener::settings::{ClientCertificatesSection, NameField, PortName, ProxyProtocolSection};
-pub use ledgermq_oidc::OidcSection;
+pub use ledgermq_oidc::{IssuerEntry, OidcSection};
 use ledgermq_peers::settings;
 pub use ledgermq_peers::{InvalidSetting, PeerTlsMode, PeerTlsSection};
 pub use ledgermq_schemas::SchemasSection;
@@ -112,6 +112,8 @@ pub struct BrokerConfig {
     pub client_certificates: ClientCertificatesSection,
     pub proxy_protocol: ProxyProtocolSection,
     pub oidc: OidcSection,
+    /// Further OpenID Connect issuers, whose access tokens are accepted beside those of `oidc.issuer`.
+    pub oidc_issuers: Vec<IssuerEntry>,
     pub route: RouteSection,
     pub raft: RaftSection,
     pub balancer: BalancerSection,
@@ -296,6 +298,7 @@ impl Default for BrokerConfig {
             client_certificates: ClientCertificatesSection::default(),
             proxy_protocol: ProxyProtocolSection::default(),
             oidc: OidcSection::default(),
+            oidc_issuers: Vec::new(),
             route: RouteSection::default(),
             raft: RaftSection::default(),
             balancer: BalancerSection::default(),

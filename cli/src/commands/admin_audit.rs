@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use ledgermq_client::Admin;
 use ledgermq_common::audit::AuditEvent;
+use ledgermq_common::audit_copy::{CollectedCopy, History};
 use ledgermq_common::audit_log::{Chain, Event, Kind, LINE_BYTES_MAX, Outcome, Trailer, hash_of};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
@@ -51,7 +52,8 @@ enum AuditCommand {
         /// Check only the file. Compare the printed hash with the one that `export` printed.
         #[arg(long)]
         offline: bool,
-        /// The file is a collector's copy of the audit topic, which has no trailer.
+        /// The file is a collector's copy of the audit topic. It has no trailer, and may have redeliveries and the events
+        /// that a restore has removed from the cluster.
         #[arg(long, conflicts_with = "offline")]
         collected: bool,
     },
@@ -67,7 +69,7 @@ impl AuditArgs {
     /// The result of a command that needs no cluster.
     pub fn run_offline(&self) -> Option<anyhow::Result<(String, Value)>> {
         let Some(AuditCommand::Verify { file, offline: true, .. }) = &self.command else { return None };
-        Some(verify_file(file, false).map(|events| {
+        Some(verify_file(file).map(|events| {
             let note = "the cluster was not asked, so compare this hash with the one that `export` printed";
             (format!("{} are intact\n{}\n{note}", range(&events), head(&events)), json!(events))
         }))
@@ -146,7 +148,8 @@ async fn export(admin: &Admin, to: &Path, from: Option<u64>) -> anyhow::Result<(
 }
 
 async fn verify(admin: &Admin, file: &Path, is_collected: bool) -> anyhow::Result<(String, Value)> {
-    let events = verify_file(file, is_collected)?;
+    let (events, removed) =
+        if is_collected { verify_copy(admin, file).await? } else { (verify_file(file)?, Vec::new()) };
     let (page, last) = (events_from(admin, events.last, 2).await?, events.last);
     ensure!(
         last >= page.first,
@@ -168,16 +171,25 @@ async fn verify(admin: &Admin, file: &Path, is_collected: bool) -> anyhow::Resul
         text +=
             &format!("\nthe cluster also has the later events {} to {}, since {since}", last + 1, page.last);
     }
+    for (first, last) in &removed {
+        text += &format!(
+            "\nthe file also has the events {first} to {last} from before a restore or recovery; they link to each \
+             other, but the cluster cannot confirm them"
+        );
+    }
     let mut value = json!(events);
+    if !removed.is_empty() {
+        value["removed"] =
+            removed.iter().map(|(first, last)| json!({ "first": first, "last": last })).collect();
+    }
     value["cluster"] = json!({ "first": page.first, "last": page.last });
     Ok((text, value))
 }
 
-/// Returns the range and the hash of its events.
-fn verify_file(path: &Path, is_collected: bool) -> anyhow::Result<Trailer> {
+/// Passes each line that is not empty to `take`, and names the line in its errors.
+fn read_lines(path: &Path, mut take: impl FnMut(&[u8]) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let cannot_read = || format!("cannot read {}", path.display());
-    let mut file = BufReader::new(File::open(path).with_context(cannot_read)?);
-    let (mut chain, mut has_trailer, mut buffer) = (Chain::default(), false, Vec::new());
+    let (mut file, mut buffer) = (BufReader::new(File::open(path).with_context(cannot_read)?), Vec::new());
     for number in 1u64.. {
         buffer.clear();
         let limit = 2 * LINE_BYTES_MAX as u64;
@@ -185,23 +197,56 @@ fn verify_file(path: &Path, is_collected: bool) -> anyhow::Result<Trailer> {
             break;
         }
         let line = buffer.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&buffer).trim_ascii_end();
-        let place = || format!("{}, line {number}", path.display());
-        if let Some(trailer) = Trailer::parse(line) {
-            chain.verify_trailer(&trailer).with_context(place)?;
-            has_trailer = true;
-        } else if !line.is_empty() {
-            ensure!(!has_trailer, "{}: it follows the trailer; verify each export by itself", place());
-            chain.verify(line).with_context(place)?;
+        if !line.is_empty() {
+            take(line).with_context(|| format!("{}, line {number}", path.display()))?;
         }
     }
+    Ok(())
+}
+
+/// Returns the range and the hash of an export's events.
+fn verify_file(path: &Path) -> anyhow::Result<Trailer> {
+    let (mut chain, mut has_trailer) = (Chain::default(), false);
+    read_lines(path, |line| {
+        if let Some(trailer) = Trailer::parse(line) {
+            has_trailer = true;
+            return Ok(chain.verify_trailer(&trailer)?);
+        }
+        ensure!(!has_trailer, "it follows the trailer; verify each export by itself");
+        Ok(chain.verify(line)?)
+    })?;
     ensure!(chain.first < chain.next, "{} has no audit events", path.display());
     ensure!(
-        has_trailer || is_collected,
+        has_trailer,
         "{} has no trailer, so it was cut short after event {}; for a collector's copy, add --collected",
         path.display(),
         chain.next - 1
     );
     Ok(chain.trailer())
+}
+
+/// Returns the history that the cluster has, or else the longest one, and the ranges that only the others have.
+async fn verify_copy(admin: &Admin, path: &Path) -> anyhow::Result<(Trailer, Vec<(u64, u64)>)> {
+    let (mut copy, mut has_trailer) = (CollectedCopy::default(), false);
+    read_lines(path, |line| {
+        has_trailer |= Trailer::parse(line).is_some();
+        Ok(if has_trailer { Ok(()) } else { copy.add(line) }?)
+    })?;
+    if has_trailer {
+        return Ok((verify_file(path)?, Vec::new()));
+    }
+    let mut histories = copy.histories().with_context(|| path.display().to_string())?;
+    histories.sort_by_key(|history| history.events.last);
+    let mut chosen =
+        histories.len().checked_sub(1).with_context(|| format!("{} has no audit events", path.display()))?;
+    for (at, History { events, .. }) in histories.iter().enumerate() {
+        let page = events_from(admin, events.last, 1).await?;
+        if page.events.first().is_some_and(|line| hash_of(line.as_bytes()) == events.sha256) {
+            chosen = at;
+        }
+    }
+    let events = histories.remove(chosen).events;
+    Ok((events, histories.iter().map(|other| (other.own_from, other.events.last)).collect()))
 }
 
 async fn events_from(admin: &Admin, from: u64, max: u32) -> anyhow::Result<wire::AuditEventPage> {

@@ -2,12 +2,13 @@
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use ledgermq_access::principal::WILDCARD_CERTIFICATE;
 use ledgermq_client::Admin;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_role_request::Change;
 use serde_json::{Value, json};
 
-use super::admin_users::entries_as_json;
+use super::admin_users::{entries_as_json, warn_of_unconfirmed};
 use crate::output;
 use crate::table::table;
 
@@ -42,6 +43,11 @@ pub async fn run(admin: &Admin, command: RoleCommand, yes: bool) -> anyhow::Resu
     match command {
         RoleCommand::Create { role } => change(admin, role, Change::Create(wire::CreateRole {})).await,
         RoleCommand::Grant(Members { role, members }) => {
+            for name in members.iter().filter(|name| name.starts_with(WILDCARD_CERTIFICATE)) {
+                output::note(format_args!(
+                    "{name} is no pattern: it names the wildcard certificate with exactly that name"
+                ));
+            }
             change(admin, role, Change::Grant(wire::RoleMembers { members })).await
         }
         RoleCommand::Revoke(Members { role, members }) => {
@@ -53,7 +59,8 @@ pub async fn run(admin: &Admin, command: RoleCommand, yes: bool) -> anyhow::Resu
                 yes,
             )?;
             let change = Some(Change::Delete(wire::DeleteRole {}));
-            admin.change_role(wire::ChangeRoleRequest { role: role.clone(), change }).await?;
+            let changed = admin.change_role(wire::ChangeRoleRequest { role: role.clone(), change }).await?;
+            warn_of_unconfirmed(admin, changed).await;
             Ok((format!("deleted role {role}"), json!({ "deleted": role })))
         }
         RoleCommand::Get { role } => show(admin, role).await,
@@ -85,7 +92,12 @@ pub async fn run(admin: &Admin, command: RoleCommand, yes: bool) -> anyhow::Resu
 
 /// Shows the role afterwards.
 pub async fn change(admin: &Admin, role: String, change: Change) -> anyhow::Result<(String, Value)> {
-    admin.change_role(wire::ChangeRoleRequest { role: role.clone(), change: Some(change) }).await?;
+    let only_creates = matches!(change, Change::Create(_));
+    let changed =
+        admin.change_role(wire::ChangeRoleRequest { role: role.clone(), change: Some(change) }).await?;
+    if !only_creates {
+        warn_of_unconfirmed(admin, changed).await;
+    }
     // The caller may just have given up its own permission.
     let done = (format!("changed role {role}"), json!({ "name": role }));
     Ok(show(admin, role).await.unwrap_or(done))

@@ -167,7 +167,9 @@ pub async fn user(admin: &Admin, command: UserCommand, yes: bool) -> anyhow::Res
         }
         UserCommand::Delete { username } => {
             output::confirm(
-                &format!("User {username} and its ACL will be deleted, and its clients will be rejected"),
+                &format!(
+                    "User {username} and its ACL will be deleted, its clients will be rejected, and others may take over its MQTT sessions"
+                ),
                 yes,
             )?;
             change(admin, &username, Change::Delete(wire::DeleteUser {})).await?;
@@ -297,13 +299,38 @@ impl Password {
 }
 
 async fn change(admin: &Admin, username: &str, change: Change) -> anyhow::Result<()> {
+    let only_creates = matches!(change, Change::Create(_));
     let request = wire::ChangeUserRequest {
         username: username.to_owned(),
         change: Some(change),
         ..wire::ChangeUserRequest::default()
     };
-    admin.change_user(request).await?;
+    let changed = admin.change_user(request).await?;
+    if !only_creates {
+        warn_of_unconfirmed(admin, changed).await;
+    }
     Ok(())
+}
+
+/// The change is committed, so this never fails the command.
+pub async fn warn_of_unconfirmed(
+    admin: &Admin,
+    wire::ChangeUserResponse { changed }: wire::ChangeUserResponse,
+) {
+    let request = wire::ShowAccessPropagationRequest { changed, only_by_this_node: false };
+    match admin.show_access_propagation(request).await {
+        Ok(shown) => {
+            for wire::access_propagation::Unconfirmed { node, reason } in shown.unconfirmed {
+                output::note(format_args!(
+                    "warning: the change is committed, but node {node} has not confirmed it, because {reason}; until \
+                     it does, it may serve clients by the previous users and roles"
+                ));
+            }
+        }
+        Err(error) => output::note(format_args!(
+            "warning: the change is committed, but which nodes have it is not known: {error}"
+        )),
+    }
 }
 
 async fn get(admin: &Admin, username: String) -> anyhow::Result<wire::User> {

@@ -86,6 +86,11 @@ fn describe(group: &Survivor) -> String {
         format!("  old voters       {voters:?}"),
         format!("  new members      {members:?}"),
     ];
+    if group.has_users {
+        lines.push(format!(
+            "  revocations      changes of users and roles after {time} may be lost; repeat them"
+        ));
+    }
     lines.extend(group.peers.iter().map(|peer| format!("  {peer}")));
     lines.extend(group.warnings.iter().map(|warning| format!("  WARNING: {warning}")));
     lines.join("\n")
@@ -99,6 +104,7 @@ fn as_json(group: &Survivor, has_run: bool) -> Value {
         "last_index": group.last.index,
         "last_term": group.last.term,
         "last_ms": group.last_at.get(),
+        "revocations_lost_after_ms": (group.has_users && group.needs_recovery).then_some(group.last_at.get()),
         "committed_index": group.committed,
         "old_voters": group.voters,
         "members": group.members,

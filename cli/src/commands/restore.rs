@@ -9,8 +9,12 @@ use clap::Args;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use ledgermq_backup::{Backup, GroupBackup, Layout, Store};
 use ledgermq_broker::BrokerConfig;
-use ledgermq_broker::process::restore::{self, Restored, Span, Target, restore};
+use ledgermq_broker::config::AccessMode;
+use ledgermq_broker::process::restore::{
+    self, AccessChange, LaterAccessChanges, Restored, Span, Target, restore,
+};
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::printable::one_line;
 use ledgermq_common::times::date_of;
 use serde_json::{Value, json};
 
@@ -45,6 +49,10 @@ pub struct RestoreArgs {
     /// Restore even if retained messages are missing from the backup. Those messages are lost.
     #[arg(long, conflicts_with = "check")]
     allow_incomplete: bool,
+    /// Apply the changes of users and roles that the source has after the restore point, so that revoked credentials
+    /// stay revoked. Without it, they are undone and listed.
+    #[arg(long, conflicts_with = "check")]
+    keep_access_changes: bool,
     #[command(flatten)]
     settings: SettingsArgs,
     /// Print JSON instead of text.
@@ -67,9 +75,15 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
     let result = if arguments.check {
         check_live(&from)
     } else {
-        let target = Target { until: arguments.until, ignores_cuts: arguments.no_cut };
+        let target = Target {
+            until: arguments.until,
+            ignores_cuts: arguments.no_cut,
+            keeps_access_changes: arguments.keep_access_changes,
+        };
         let restored = restore(&config, &from, target, arguments.allow_incomplete).await;
-        restored.map(|restored| told(&restored)).map_err(Into::into)
+        restored
+            .map(|restored| told(&restored, config.access.mode != AccessMode::Disabled))
+            .map_err(Into::into)
     };
     drop(stop);
     drop(progress.join());
@@ -169,9 +183,47 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
     Ok((text, value))
 }
 
-fn told(restored: &[Restored]) -> (String, Value) {
+fn access_lines(later: &LaterAccessChanges) -> Vec<String> {
+    let (count, mut lines) = (later.listed.len() + later.creations, Vec::new());
+    if count > 0 {
+        lines.push(match later.are_kept {
+            true => format!("applied the {count} later changes of users and roles again:"),
+            false => format!("warning: {count} later changes of users and roles are undone, so revoked credentials may work again:"),
+        });
+        for AccessChange { at, by, what } in &later.listed {
+            let by = if by.is_empty() { String::new() } else { format!(", by {by}") };
+            lines.push(one_line(&format!("  {}  {what}{by}", date_of(*at))).to_string());
+        }
+        lines.extend(
+            (later.creations > 0).then(|| format!("  {} creations of users and roles", later.creations)),
+        );
+    }
+    if count > 0 && !later.are_kept {
+        lines.push(
+            "to keep them, empty the data directory and restore again with --keep-access-changes".to_owned(),
+        );
+    }
+    lines.extend(
+        later.unreadable.iter().map(|why| format!("warning: the rest of the log cannot be read: {why}")),
+    );
+    lines.push(format!(
+        "repeat any revocation after {}, which this source does not know",
+        date_of(later.known_until)
+    ));
+    lines
+}
+
+fn access_json(later: &LaterAccessChanges) -> Value {
+    let listed = later.listed.iter().map(|of| json!({ "at_ms": of.at.get(), "by": of.by, "what": of.what }));
+    json!({
+        "kept": later.are_kept, "changes": Vec::from_iter(listed), "creations": later.creations,
+        "known_until_ms": later.known_until.get(), "unreadable": later.unreadable,
+    })
+}
+
+fn told(restored: &[Restored], checks_access: bool) -> (String, Value) {
     let (mut lines, mut rows) = (Vec::new(), Vec::new());
-    for Restored { group, node, end, gap, cut_at, is_standby } in restored {
+    for Restored { group, node, end, gap, cut_at, is_standby, access_changes } in restored {
         lines.push(match end {
             Some(end) if end.at.get() == 0 => {
                 format!("{group}: restored; the group had no activity before that time")
@@ -190,10 +242,13 @@ fn told(restored: &[Restored]) -> (String, Value) {
             ));
         }
         let (index, at_ms) = end.map(|end| (end.index, end.at.get())).unzip();
-        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some(), "standby": is_standby }));
+        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some(), "standby": is_standby, "access_changes": access_changes.as_ref().map(access_json) }));
     }
     let active = restored.iter().filter(|group| !group.is_standby).count();
     let cut = cut_line(active, restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));
     let next = "next, start all nodes, the restored ones first; a stop of an hour or more does not count towards retention";
-    (format!("{}{cut}\n{next}", lines.join("\n")), json!(rows))
+    let later = restored.iter().filter_map(|group| group.access_changes.as_ref());
+    let later = later.filter(|later| checks_access || !later.listed.is_empty());
+    let access: String = later.flat_map(access_lines).flat_map(|line| [line, "\n".to_owned()]).collect();
+    (format!("{}{cut}\n{access}{next}", lines.join("\n")), json!(rows))
 }

@@ -37,6 +37,7 @@ pub const UNRECORDED: &[&str] = &[
     "show_group_removal",
     "create_cut",
     "exchange_rosters",
+    "show_access_propagation",
 ];
 
 macro_rules! rows {
@@ -143,6 +144,7 @@ rows! {
     // What nodes say of themselves is believed on their own port alone.
     list_producers LOOK_AT_CLUSTER, ListProducersRequest { group: group(), only_by_this_node: true };
     ask_client CHANGE_CLUSTER, AskClientRequest { group: group(), client_id: made(), code: 307 };
+    ask_client ADMINISTER, AskClientRequest { group: group(), client_id: made(), code: 309, body: "never stored".into() };
     transfer_leadership CHANGE_CLUSTER, TransferLeadershipRequest { group: group(), node: 99 };
     transfer_leadership CHANGE_CLUSTER,
         TransferLeadershipRequest { group: group(), node: 99, only_by_this_node: true };
@@ -169,6 +171,7 @@ rows! {
         TestPrincipalRequest { principal: "oidc:made".into(), resource: "Topic:a".into(), action: "Pub".into() };
     change_role CHANGE_ACCESS, ChangeRoleRequest { role: made(), change: Some(RoleChange::Delete(wire::DeleteRole {})) };
     list_roles LOOK_AT_ACCESS, ListRolesRequest {};
+    show_access_propagation CHANGE_ACCESS, ShowAccessPropagationRequest {};
     list_audit LOOK_AT_AUDIT, ListAuditRequest {};
     list_audit_events LOOK_AT_AUDIT, ListAuditEventsRequest {};
 

@@ -26,7 +26,7 @@ async fn events(admin: &Admin) -> Vec<Event> {
     }
 }
 
-async fn awaited(cluster: &Secured, what: &str, is_it: impl Fn(&Event) -> bool) -> Event {
+pub async fn awaited(cluster: &Secured, what: &str, is_it: impl Fn(&Event) -> bool) -> Event {
     cluster.until(what, async || events(&cluster.root).await.iter().any(&is_it)).await;
     events(&cluster.root).await.into_iter().find(is_it).unwrap()
 }
@@ -79,7 +79,10 @@ async fn sign_ins_denials_and_inspections_are_merged_and_have_no_secret() {
     for _ in 0..40 {
         alice.show_topic(wire::ShowTopicRequest { name: "orders".to_owned() }).await.unwrap_err();
     }
-    let seen = awaited(&cluster, "the inspection", |event| event.kind == Kind::Inspection).await;
+    let seen = awaited(&cluster, "the inspection", |event| {
+        event.kind == Kind::Inspection && !event.resource.ends_with(AUDIT_TOPIC)
+    })
+    .await;
     assert_eq!((seen.by.as_str(), seen.resource.as_str()), ("root", "Topic:orders"));
     assert_eq!(seen.to_string(), "query messages key=invoice-7");
     for (by, outcome) in [("", Outcome::Failure), ("alice", Outcome::Failure), ("alice", Outcome::Success)] {

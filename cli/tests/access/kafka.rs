@@ -88,7 +88,7 @@ pub fn fetch(topic: &str, fetch_offset: i64, max_wait_ms: i32) -> FetchRequest {
     FetchRequest { max_wait_ms, min_bytes: 1, topics, ..Default::default() }
 }
 
-fn produce() -> ProduceRequest {
+pub fn produce() -> ProduceRequest {
     let mut batch = BatchBuilder::with_capacity(0);
     batch.push(0, 1_700_000_000_000, None, Some(&b"paid"[..]), std::iter::empty());
     let records = Some(batch.finish(Codec::None).0.bytes().clone());
@@ -104,7 +104,7 @@ fn metadata() -> MetadataRequest {
     new!(MetadataRequest { topics: Some(vec![new!(MetadataRequestTopic { name: Some(orders()) })]) })
 }
 
-fn commit() -> OffsetCommitRequest {
+pub fn commit() -> OffsetCommitRequest {
     let topics = vec![new!(OffsetCommitRequestTopic { name: orders(), partitions: one() })];
     OffsetCommitRequest { group_id: readers(), topics, ..Default::default() }
 }
@@ -188,7 +188,6 @@ fn rows() -> Vec<Row> {
         row(BELONG, new!(LeaveGroupRequest {
             group_id: readers(), members: vec![new!(MemberIdentity { member_id: "gone".into() })],
         })),
-        // No audit event, although tools reset offsets with it: it is also every consumer's commit.
         row(&[("Topic:orders", "Sub"), ("Group:readers", "Sub")], commit()),
         row(&[("Topic:orders", "Pub,Sub,Get"), ("Group:readers", "Sub,Get")], new!(OffsetFetchRequest {
             groups: vec![new!(OffsetFetchRequestGroup {

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `table` | runs every operation of every protocol with every state of every kind of credential |
 //! | `messaging`, `administration`, `keda`, `remoting`, `kafka`, `mqtt`, `web` | the rows, and the operations that need one |
+//! | `role_effects` | runs those rows as each built-in role, and compares the state before and after |
+//! | `stale_trust`, `openssl` | spoils each source of trust under every protocol; the authorities for that |
 //! | `polls` | the end of access while a poll or stream waits |
 //! | `principals`, `caller` | credentials and the ways they end; a client with one connection |
 //!
@@ -19,6 +21,7 @@ mod config_check;
 mod deny_rules;
 mod effects;
 mod everywhere;
+mod identity_changes;
 mod kafka;
 mod keda;
 mod key_files;
@@ -26,14 +29,18 @@ mod messaging;
 mod mqtt;
 mod node_calls;
 mod on_call;
+mod openssl;
 mod passwords;
 mod polls;
 mod principals;
 mod quotas;
 mod remoting;
 mod request_memory;
+mod revocations;
+mod role_effects;
 mod roles;
 mod sign_on;
+mod stale_trust;
 mod table;
 mod tables;
 mod web;

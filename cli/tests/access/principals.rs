@@ -12,7 +12,7 @@ use ledgermq_proto::admin::change_role_request::Change as RoleChange;
 use ledgermq_proto::admin::change_user_request::Change;
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
 use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::json;
 
 use crate::caller::{Credential, Proof};
@@ -92,7 +92,7 @@ fn revocation_list(authority: &Authority, serials: impl Iterator<Item = u64>) ->
 
 pub struct Site {
     pub secured: Secured,
-    issuer: TestIssuer,
+    pub issuer: TestIssuer,
     authority: Authority,
     /// The name of each certificate, and whether it is revoked. The serial number is the position plus one.
     issued: RefCell<Vec<(String, bool)>>,
@@ -172,15 +172,7 @@ impl Site {
                 // It is the last second in which the certificate is valid.
                 params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires_s - 1);
                 let chain = vec![params.signed_by(&key, authority).unwrap().der().clone()];
-                let mut roots = RootCertStore::empty();
-                roots.add(self.authority.der().clone()).unwrap();
-                let config =
-                    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                        .with_safe_default_protocol_versions()
-                        .unwrap()
-                        .with_root_certificates(roots)
-                        .with_client_auth_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()));
-                Proof::Certificate(Arc::new(config.unwrap()))
+                self.presenting(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()))
             }
         };
         Credential {
@@ -190,12 +182,24 @@ impl Site {
         }
     }
 
+    /// A client that trusts the servers, and presents this certificate.
+    pub fn presenting(&self, chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Proof {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.authority.der().clone()).unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, key);
+        Proof::Certificate(Arc::new(config.unwrap()))
+    }
+
     async fn change_role(&self, role: &str, change: RoleChange) {
         let request = wire::ChangeRoleRequest { role: role.to_owned(), change: Some(change) };
         self.secured.root.change_role(request).await.unwrap();
     }
 
-    async fn create_user(&self, name: &str) {
+    pub async fn create_user(&self, name: &str) {
         let create = wire::CreateUser { password: SECRET.to_owned(), user_type: String::new() };
         self.secured.change(name, Change::Create(create)).await;
     }

@@ -76,4 +76,18 @@ async fn a_session_needs_the_browser_that_began_it_and_a_role() {
     assert!(get(web, "/v1/users", &session).await.starts_with("HTTP/1.1 403"));
     succeeds(&cluster, Who::ROOT, "admin role grant blocked oidc-group:contractors");
     assert!(get(web, "/v1/topics", &session).await.contains("oidc:dana is blocked"));
+
+    // The session omits these groups, and the access token has another name.
+    issuer.set_down(false);
+    let many = Vec::from_iter((0..200).map(|number| format!("project-{number}")));
+    issuer.sign_on_as("erin", &Vec::from_iter(many.iter().map(String::as_str).chain(["support"])));
+    for (member, expected) in
+        [("oidc-group:other", "sign in again"), ("oidc:erin@example.com", "oidc:erin is blocked")]
+    {
+        let (flow, back) = begin().await;
+        let session = header(&get(web, &back, &flow).await, "set-cookie");
+        assert!(get(web, "/v1/topics", &session).await.contains("orders"));
+        succeeds(&cluster, Who::ROOT, &format!("admin role grant blocked {member}"));
+        assert!(get(web, "/v1/topics", &session).await.contains(expected), "{member}");
+    }
 }

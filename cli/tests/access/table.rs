@@ -71,7 +71,7 @@ impl Row {
         self.name.split(' ').next().unwrap()
     }
 
-    async fn ask(&self, caller: &Caller) -> Answer {
+    pub async fn ask(&self, caller: &Caller) -> Answer {
         let answer = tokio::time::timeout(PATIENCE, (self.ask)(caller.clone())).await;
         answer
             .unwrap_or_else(|_| panic!("{} has no response for {}", self.name, caller.credential.principal()))
@@ -122,7 +122,7 @@ pub struct Table {
 }
 
 impl Table {
-    fn caller(&self, credential: &Credential) -> Caller {
+    pub fn caller(&self, credential: &Credential) -> Caller {
         Caller::new(&self.address, credential)
     }
 

@@ -28,6 +28,13 @@ fn covers(rule: &Rule, other: &Rule) -> bool {
     names_sources && rule.actions.and(other.actions) == other.actions
 }
 
+/// Whether these keys decrypt its secret, and that has not lost its last SCRAM credential.
+pub fn can_authenticate(user: &User, keys: &Keys) -> bool {
+    let is_usable =
+        |secret: Vec<u8>| crate::scram::Credentials::of(&secret).is_none_or(|of| !of.0.is_empty());
+    keys.open(&user.name, &user.secret).is_some_and(is_usable)
+}
+
 /// Whether the user can change users and roles, at least from some address.
 pub fn may_administer<'r>(user: &User, roles: impl IntoIterator<Item = &'r Role>, cluster: &str) -> bool {
     let from_anywhere = |rules: &[Rule]| {

@@ -8,8 +8,15 @@ use crate::Illegal;
 use crate::user::check_name;
 
 pub const CERTIFICATE: &str = "cert:";
+pub const WILDCARD_CERTIFICATE: &str = "cert:*.";
 pub const OIDC: &str = "oidc:";
 pub const OIDC_GROUP: &str = "oidc-group:";
+
+/// In a principal's list of groups, it marks that list as incomplete. No member of a role can match it. It is followed
+/// by [`Users::group_restrictions`](crate::Users::group_restrictions) if the list has every group that those name.
+pub const MORE_GROUPS: &str = "more-groups?";
+/// In that list, it precedes another name of the principal, by which it can only be blocked.
+pub const ALIAS: &str = "alias?";
 
 /// Without the prefix.
 pub const EXTERNAL_NAME_BYTES_MAX: usize = 255;
@@ -17,7 +24,7 @@ pub const EXTERNAL_NAME_BYTES_MAX: usize = 255;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Principal<'r> {
     pub name: &'r str,
-    /// The groups that its token names, each with the prefix [`OIDC_GROUP`].
+    /// The groups that its token names, each with the prefix [`OIDC_GROUP`], and the marks [`MORE_GROUPS`] and [`ALIAS`].
     pub groups: &'r [String],
 }
 
@@ -35,6 +42,11 @@ impl<'r> Principal<'r> {
     /// The name without its prefix, which is the value of `${user}`.
     pub fn short_name(self) -> &'r str {
         self.name.split_once(':').map_or(self.name, |(_, name)| name)
+    }
+
+    /// The entries of `groups` with this prefix, without it.
+    pub fn marked(self, mark: &str) -> impl Iterator<Item = &'r str> {
+        self.groups.iter().filter_map(move |group| group.strip_prefix(mark))
     }
 
     /// The names by which a role can have it as a member.
@@ -57,11 +69,13 @@ pub fn check_principal(name: &str) -> Result<(), Illegal> {
     check_among(name, &[CERTIFICATE, OIDC], "principal", "it must be a user name, cert:NAME or oidc:NAME")
 }
 
-/// Also accepts `oidc-group:NAME`. An external name that ends in `*` is a prefix.
+/// Also accepts `oidc-group:NAME`. An external name that ends in `*` is a prefix. `cert:*.DOMAIN` is the name of a
+/// wildcard certificate, and no pattern.
 pub fn check_member(name: &str) -> Result<(), Illegal> {
     let among = "it must be a user name, cert:NAME, oidc:NAME or oidc-group:NAME; these three may end in *";
     check_among(name, &[CERTIFICATE, OIDC, OIDC_GROUP], "member", among)?;
-    if name.strip_suffix('*').unwrap_or(name).contains('*') {
+    let rest = name.strip_prefix(WILDCARD_CERTIFICATE).unwrap_or(name);
+    if rest.strip_suffix('*').unwrap_or(rest).contains('*') {
         return Err(Illegal::new("member", name, "* is allowed only once, at the end"));
     }
     Ok(())
@@ -87,4 +101,6 @@ pub struct Identity {
     pub groups: Arc<[String]>,
     /// Unix seconds.
     pub expires_s: u64,
+    /// The fingerprint of the issuer's key, if it is an access token.
+    pub signed_by: Option<u64>,
 }

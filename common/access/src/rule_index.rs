@@ -4,6 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
+use ring::digest::{SHA256, digest};
+
+use crate::principal::OIDC_GROUP;
+use crate::role::BLOCKED;
 use crate::{Need, Pattern, Principal, ResourceKind, Role, Rule};
 
 /// The rules of one policy or role.
@@ -98,12 +102,18 @@ pub(crate) struct Roles {
     prefixed: HashMap<String, Vec<usize>>,
     /// Of the prefixes, in bytes.
     lengths: BTreeSet<usize>,
+    /// A digest of the OIDC groups that a role blocks or denies something, if there are any.
+    pub group_restrictions: Option<String>,
 }
 
 impl Roles {
     pub fn new<'r>(roles: impl IntoIterator<Item = &'r Role>) -> Self {
-        let mut index = Self::default();
+        let (mut index, mut restricted) = (Self::default(), BTreeSet::new());
         for role in roles.into_iter().filter(|role| !role.members.is_empty()) {
+            if role.name == BLOCKED || role.rules.iter().any(|rule| !rule.allows) {
+                restricted
+                    .extend(role.members.iter().map(String::as_str).filter(|of| of.starts_with(OIDC_GROUP)));
+            }
             for member in &role.members {
                 let prefix = member.strip_suffix('*');
                 index.lengths.extend(prefix.map(str::len));
@@ -112,6 +122,10 @@ impl Roles {
             }
             index.all.push((role.name.clone(), Rules::new(&role.effective_rules())));
         }
+        index.group_restrictions = (!restricted.is_empty()).then(|| {
+            let digest = digest(&SHA256, Vec::from_iter(restricted).join("\n").as_bytes());
+            digest.as_ref()[..8].iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).to_string()
+        });
         index
     }
 

@@ -27,7 +27,12 @@ pub fn verify(keys: &Keys, session: &str) -> Option<Identity> {
     let mut lines = content.split('\n');
     let (expires_s, name) =
         (lines.next()?.parse().ok()?, lines.next().filter(|name| name.starts_with(OIDC))?);
-    Some(Identity { name: name.into(), groups: lines.map(str::to_owned).collect(), expires_s })
+    Some(Identity {
+        name: name.into(),
+        groups: lines.map(str::to_owned).collect(),
+        expires_s,
+        signed_by: None,
+    })
 }
 
 #[cfg(test)]
@@ -38,7 +43,7 @@ mod tests {
     fn a_session_needs_the_key_and_never_names_a_local_user() {
         let keys = Keys::parse("a key of more than thirty-two characters").unwrap();
         let groups = ["oidc-group:a b".to_owned()].into();
-        let identity = Identity { name: "oidc:alice".into(), groups, expires_s: 9 };
+        let identity = Identity { name: "oidc:alice".into(), groups, expires_s: 9, signed_by: None };
         let session = issue(&keys, &identity).unwrap();
         assert_eq!(verify(&keys, &session).as_ref(), Some(&identity));
         let other = Keys::parse("another key of more than thirty-two characters").unwrap();

@@ -4,6 +4,8 @@
 
 use crate::rule::Actions;
 
+/// `Update` on `Mqtt:$sessions/OWNER/CLIENT_ID` lets another principal take over that session.
+pub const SESSIONS: &str = "$sessions/";
 const USER: &str = "${user}";
 const CLIENT: &str = "${client}";
 

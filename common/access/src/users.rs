@@ -13,7 +13,7 @@ use ring::hmac;
 use subtle::ConstantTimeEq as _;
 
 use crate::credential::{Credential, digest_of};
-use crate::principal::Principal;
+use crate::principal::{ALIAS, MORE_GROUPS, Principal};
 use crate::resource::{Area, Pattern, ResourceKind};
 use crate::role::{BLOCKED, Role};
 use crate::rule::{Actions, Rule};
@@ -21,7 +21,7 @@ use crate::rule_index::{Roles, Rules};
 use crate::scram::Proof;
 use crate::sealed::Keys;
 use crate::signature::{key_of, tag};
-use crate::subject::{Device, SubjectNeed};
+use crate::subject::{Device, SESSIONS, SubjectNeed};
 use crate::user::{PolicyKind, User, UserKind, UserStatus};
 
 /// The topic that holds the audit log. No wildcard allows anything on it, because most were set before it existed.
@@ -107,6 +107,8 @@ pub enum Judgement<'u> {
     Blocked,
     /// An external principal has no rules but those of its roles.
     NoRole,
+    /// Its list of groups is incomplete, and a role blocks a group or denies it something.
+    GroupsUnknown,
 }
 
 impl Judgement<'_> {
@@ -119,7 +121,8 @@ impl Judgement<'_> {
             | Self::Disabled
             | Self::UnknownUser
             | Self::Blocked
-            | Self::NoRole => false,
+            | Self::NoRole
+            | Self::GroupsUnknown => false,
         }
     }
 
@@ -152,6 +155,7 @@ impl fmt::Display for Judgement<'_> {
             Self::UnknownUser => f.write_str("the user does not exist"),
             Self::Blocked => write!(f, "it has the role {BLOCKED}"),
             Self::NoRole => f.write_str("it has no role"),
+            Self::GroupsUnknown => f.write_str("its groups are unknown, and a role restricts a group"),
         }
     }
 }
@@ -265,6 +269,11 @@ impl Users {
 
     pub fn roles_of<'r>(&self, who: impl Into<Principal<'r>>) -> BTreeSet<&str> {
         self.roles.of(who.into()).map(|(name, _)| name).collect()
+    }
+
+    /// It changes with the set of OIDC groups that a role blocks or denies something. Empty if there is none.
+    pub fn group_restrictions(&self) -> &str {
+        self.roles.group_restrictions.as_deref().unwrap_or_default()
     }
 
     /// Whether a rule needs [`Self::with_device_topics`].
@@ -421,6 +430,22 @@ impl Users {
         deciding.map_or(of_topic, |(holder, rule, _)| Judgement::Rule(holder, rule))
     }
 
+    /// Whether the principal may take over the MQTT session of another one. Only a rule for [`SESSIONS`] allows that, so
+    /// that no wildcard does.
+    pub fn may_take_session(
+        &self,
+        who: Principal<'_>,
+        (owner, client_id): (&str, &str),
+        from: Option<IpAddr>,
+    ) -> bool {
+        let (device, session) =
+            (Device { user: who.short_name(), client_id }, format!("{SESSIONS}{owner}/{client_id}"));
+        let rules = self.subject_rules(who, Actions::UPDATE, from);
+        let rules =
+            rules.filter(|(_, _, filter)| filter.starts_with(SESSIONS) && device.covers(filter, &session));
+        rules.map(|(_, rule, _)| rule.allows).min().unwrap_or(false)
+    }
+
     /// Whether a Deny rule may apply to one of the subjects that a filter matches.
     pub fn denies_part_of<'r>(
         &self,
@@ -455,10 +480,17 @@ impl Users {
     fn standing(&self, who: Principal<'_>) -> Result<Option<&Known>, Judgement<'static>> {
         let mut roles = self.roles.of(who).peekable();
         let has_role = roles.peek().is_some();
+        let is_blocked = |alias: &str| self.roles.of(alias.into()).any(|(name, _)| name == BLOCKED);
+        let is_incomplete =
+            |restrictions: &String| who.marked(MORE_GROUPS).any(|covered| covered != restrictions);
         match self.known.get(who.name) {
             Some(known) if !known.is_enabled => Err(Judgement::Disabled),
             _ if roles.any(|(name, _)| name == BLOCKED) => Err(Judgement::Blocked),
             Some(known) => Ok(Some(known)),
+            None if who.marked(ALIAS).any(is_blocked) => Err(Judgement::Blocked),
+            None if self.roles.group_restrictions.as_ref().is_some_and(is_incomplete) => {
+                Err(Judgement::GroupsUnknown)
+            }
             None if !who.is_external() => Err(Judgement::UnknownUser),
             None if has_role => Ok(None),
             None => Err(Judgement::NoRole),

@@ -6,25 +6,24 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use futures_util::task::AtomicWaker;
 use ledgermq_access::Source;
-use ledgermq_peers::files::Look;
+use ledgermq_monitoring::trust::TrustStatus;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
-use rustls_pki_types::{CertificateDer, UnixTime};
-use tracing::{info, warn};
+use rustls_pki_types::CertificateDer;
 
 use crate::server_name;
 use crate::settings::{ClientCertificatesSection, PortName, ProxyProtocolSection};
-use crate::trust::{self, AdmissionError, Trust, Verifier, now_s};
+use crate::trust::{self, AdmissionError, Authorities, Path, Rejection, Trust, now_s};
+use crate::trust_files::TrustFiles;
+use crate::verifier::{Verified, Verifier};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,9 +34,7 @@ pub struct Admission {
     certificates: ClientCertificatesSection,
     balancers: Vec<Source>,
     proxied_ports: Vec<PortName>,
-    trust: Option<ArcSwap<Trust>>,
-    /// How the files looked when they were last read, and why they could not be used.
-    files: Mutex<(Look, Option<String>)>,
+    files: Option<TrustFiles>,
     connections: Mutex<Vec<Weak<Certified>>>,
     on_rejected: OnRejected,
 }
@@ -55,7 +52,8 @@ pub(crate) struct Certified {
     pub name: Arc<str>,
     from: IpAddr,
     chain: Vec<CertificateDer<'static>>,
-    expires_s: i64,
+    /// With the authorities that it leads to.
+    path: Mutex<(Path, Arc<Authorities>)>,
     has_ended: AtomicBool,
     reader: AtomicWaker,
 }
@@ -72,111 +70,106 @@ impl Certified {
             false => Ok(()),
         }
     }
+
+    /// Signatures are verified again only if the path no longer holds.
+    fn verify(&self, trust: &Trust, now_s: i64) -> Result<(), Rejection> {
+        let (path, authorities) = &mut *self.path.lock();
+        let holds = Arc::ptr_eq(authorities, &trust.authorities)
+            && now_s <= path.expires_s()
+            && trust.check(path, now_s).is_ok();
+        if !holds {
+            (*path, *authorities) = (trust.verify(&self.chain, now_s)?, Arc::clone(&trust.authorities));
+        }
+        Ok(())
+    }
 }
 
 impl Admission {
+    /// `refuses_stale` is `access.refuse_stale_trust`.
     pub fn load(
         certificates: &ClientCertificatesSection,
         proxy: &ProxyProtocolSection,
+        refuses_stale: bool,
         on_rejected: impl Fn(IpAddr, &str, &str) + Send + Sync + 'static,
     ) -> Result<Arc<Self>, AdmissionError> {
-        let look = look_at(certificates);
-        let trust = (!certificates.ca.is_empty()).then(|| Trust::read(certificates)).transpose()?;
+        let files = (!certificates.ca.is_empty()).then(|| TrustFiles::read(certificates, refuses_stale));
         Ok(Arc::new(Self {
             certificates: certificates.clone(),
             balancers: proxy.sources()?,
             proxied_ports: proxy.ports.clone(),
-            trust: trust.map(ArcSwap::from_pointee),
-            files: Mutex::new((look, None)),
+            files: files.transpose()?,
             connections: Mutex::default(),
             on_rejected: Box::new(on_rejected),
         }))
     }
 
+    /// Keeps a copy of the revocation lists in this directory, so that no older list replaces one after a restart.
+    pub fn keep_lists_in(&self, directory: &std::path::Path) -> Result<(), AdmissionError> {
+        self.files.as_ref().map_or(Ok(()), |files| files.recall(directory, true))
+    }
+
+    /// Reads that copy, and writes nothing.
+    pub fn compare_lists_with(&self, directory: &std::path::Path) -> Result<(), AdmissionError> {
+        self.files.as_ref().map_or(Ok(()), |files| files.recall(directory, false))
+    }
+
     /// What is wrong with the files, for `config check` and `/readyz`.
     pub fn warnings(&self) -> Vec<String> {
-        let Some(trust) = self.trust.as_ref().map(|trust| trust.load()) else { return Vec::new() };
-        let outdated = trust.next_update_s.filter(|at| *at < now_s()).map(|_| {
-            format!(
-                "client_certificates.crl = {}: a list is past its next update; install the current one",
-                self.certificates.crl
-            )
-        });
-        self.files.lock().1.iter().chain(&trust.warnings).cloned().chain(outdated).collect()
+        self.files.as_ref().map(TrustFiles::warnings).unwrap_or_default()
+    }
+
+    pub fn trust_statuses(&self) -> Vec<TrustStatus> {
+        self.files.as_ref().map(TrustFiles::statuses).unwrap_or_default()
     }
 
     /// Reloads the files and ends connections, for as long as it runs.
     pub async fn watch(self: Arc<Self>) {
-        while self.trust.is_some() {
+        let mut expired_lists = 0;
+        while self.files.is_some() {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let this = Arc::clone(&self);
             // File reads may hang on a network mount, so they stay off the runtime's threads.
-            if tokio::task::spawn_blocking(move || this.check()).await.is_err() {
+            let Ok(expired) = tokio::task::spawn_blocking(move || this.check(expired_lists)).await else {
                 return;
-            }
+            };
+            expired_lists = expired;
         }
     }
 
-    fn check(&self) {
-        let reloaded = self.reload();
+    /// Takes and returns the number of lists that have expired.
+    fn check(&self, expired_before: usize) -> usize {
+        let Some(files) = &self.files else { return 0 };
+        let is_reloaded = files.reload();
+        let (trust, now) = (files.current.load_full(), now_s());
+        let expired = trust.lists.count_expired(now);
+        let has_changed = is_reloaded || expired != expired_before;
         let mut connections = self.connections.lock();
         connections.retain(|connection| connection.strong_count() > 0);
-        let (open, now) = (connections.iter().filter_map(Weak::upgrade), now_s());
-        let doubtful = Vec::from_iter(open.filter(|open| reloaded.is_some() || open.expires_s < now));
+        let open = connections.iter().filter_map(Weak::upgrade).filter(|open| open.check(None).is_ok());
+        let doubtful =
+            Vec::from_iter(open.filter(|open| has_changed || open.path.lock().0.expires_s() < now));
         drop(connections);
         for connection in doubtful {
-            let verified = match &reloaded {
-                Some((before, after)) if now <= connection.expires_s => {
-                    recheck(&connection.chain, before, after)
-                }
-                _ => Err(rustls::CertificateError::Expired.into()),
-            };
-            if let Err(error) = verified
-                && !connection.has_ended.swap(true, Ordering::AcqRel)
-            {
+            if let Err(rejection) = connection.verify(&trust, now) {
+                connection.has_ended.store(true, Ordering::Release);
                 connection.reader.wake();
-                (self.on_rejected)(
-                    connection.from,
-                    &connection.name,
-                    trust::rejection(&error).unwrap_or_default(),
-                );
+                self.report(connection.from, &connection.chain, &rejection);
             }
         }
+        expired
     }
 
-    /// Returns the trust before and after a change. Files that cannot be used are read again at each check.
-    fn reload(&self) -> Option<(Arc<Trust>, Arc<Trust>)> {
-        let (current, look) = (self.trust.as_ref()?, look_at(&self.certificates));
-        let (seen, problem) = self.files.lock().clone();
-        if seen == look && problem.is_none() {
-            return None;
-        }
-        let read = Trust::read(&self.certificates).map(Arc::new);
-        let found = read
-            .as_ref()
-            .err()
-            .map(|error| format!("{error}; the previous authorities and lists still apply"));
-        match &found {
-            None => info!("reloaded the authorities and revocation lists for client certificates"),
-            Some(text) if found != problem => warn!("{text}"),
-            Some(_) => {}
-        }
-        *self.files.lock() = (look, found);
-        let after = read.ok()?;
-        Some((current.swap(Arc::clone(&after)), after))
+    /// Names a certificate that an authority has issued. Returns the reason.
+    fn report(&self, from: IpAddr, chain: &[CertificateDer<'_>], rejection: &Rejection) -> String {
+        let leaf = chain.first().and_then(trust::parse);
+        let name = leaf.as_ref().and_then(|leaf| trust::name_of(leaf, &self.certificates));
+        let reason = match &leaf {
+            Some(leaf) => format!("{rejection} (serial number {:X})", leaf.serial),
+            None => rejection.to_string(),
+        };
+        (self.on_rejected)(from, name.unwrap_or_default(), &reason);
+        reason
     }
-}
-
-fn look_at(section: &ClientCertificatesSection) -> Look {
-    Look::at(&[&section.ca, &section.crl].map(PathBuf::from))
-}
-
-/// Signatures are verified again only if an authority is gone.
-fn recheck(chain: &[CertificateDer<'_>], before: &Trust, after: &Trust) -> Result<(), rustls::Error> {
-    if before.authorities.iter().all(|authority| after.authorities.contains(authority)) {
-        return after.check_revocation(chain);
-    }
-    after.verify(chain, UnixTime::since_unix_epoch(Duration::from_secs(now_s() as u64))).map(drop)
 }
 
 /// The admission of one port.
@@ -201,44 +194,64 @@ impl Gate {
     }
 
     /// The TLS configuration for one handshake, if the port requests a certificate.
-    pub fn request_certificate(&self, base: &ServerConfig) -> Option<(Arc<ServerConfig>, Arc<Trust>)> {
+    pub fn request_certificate(&self, base: &ServerConfig) -> Option<(Arc<ServerConfig>, Arc<Verifier>)> {
         let is_required = self.requires_certificate();
-        let trust = self.admission.trust.as_ref();
-        let trust = trust
-            .filter(|_| is_required || self.admission.certificates.ports.contains(&self.port))?
-            .load_full();
+        let files = self.admission.files.as_ref();
+        let files =
+            files.filter(|_| is_required || self.admission.certificates.ports.contains(&self.port))?;
+        let verifier = Arc::new(Verifier::new(files.current.load_full(), is_required));
         let mut config = ServerConfig::builder_with_provider(server_name::provider())
             .with_safe_default_protocol_versions()
             .expect("the base configuration has the same provider")
-            .with_client_cert_verifier(Arc::new(Verifier { trust: Arc::clone(&trust), is_required }))
+            .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::clone(&base.cert_resolver));
         config.alpn_protocols.clone_from(&base.alpn_protocols);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Some((Arc::new(config), trust))
+        Some((Arc::new(config), verifier))
     }
 
-    /// Lists a connection whose chain `verified_by` has accepted.
+    /// Reports a certificate that `trust` has rejected in a handshake, and returns the reason. Anybody can make a
+    /// certificate with any name, so only an authentic one is named.
+    pub fn reject(
+        &self,
+        from: IpAddr,
+        chain: &[CertificateDer<'_>],
+        rejection: &Rejection,
+        trust: &Trust,
+    ) -> String {
+        let path = trust.authentic_path(chain);
+        if let Some((files, path)) = self.admission.files.as_ref().zip(path.as_ref()) {
+            files.meet(trust, path);
+        }
+        self.admission.report(from, if path.is_some() { chain } else { &[] }, rejection)
+    }
+
+    /// Lists a connection whose handshake has succeeded. The error is the reason of a rejection.
     pub fn admit(
         &self,
         from: IpAddr,
-        chain: &[CertificateDer<'static>],
-        verified_by: &Arc<Trust>,
-    ) -> Result<Arc<Certified>, rustls::Error> {
-        let Admission { certificates, connections, trust, .. } = &*self.admission;
-        let leaf = chain.first().and_then(trust::parse).ok_or(rustls::CertificateError::BadEncoding)?;
+        (chain, outcome): Verified,
+        trust: &Trust,
+    ) -> Result<Arc<Certified>, String> {
+        let Admission { certificates, connections, files, .. } = &*self.admission;
+        let path = outcome.map_err(|rejection| self.reject(from, &chain, &rejection, trust))?;
+        files.iter().for_each(|files| files.meet(trust, &path));
+        let leaf = chain.first().and_then(trust::parse);
+        let name =
+            leaf.as_ref().and_then(|leaf| trust::name_of(leaf, certificates)).unwrap_or_default().into();
         let certified = Arc::new(Certified {
-            name: trust::name_of(&leaf, &certificates.name_from).unwrap_or_default().into(),
+            name,
             from,
-            chain: chain.to_vec(),
-            expires_s: leaf.validity().not_after.timestamp(),
+            chain,
+            path: Mutex::new((path, Arc::clone(&trust.authorities))),
             has_ended: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         });
         connections.lock().push(Arc::downgrade(&certified));
-        // A reload during the handshake has not seen this connection.
-        let current =
-            trust.as_ref().map(ArcSwap::load_full).filter(|current| !Arc::ptr_eq(current, verified_by));
-        current.map_or(Ok(()), |current| recheck(chain, verified_by, &current)).map(|()| certified)
+        // A check during the handshake has not seen this connection.
+        let current = files.iter().try_for_each(|files| certified.verify(&files.current.load(), now_s()));
+        current.map_err(|rejection| self.admission.report(from, &certified.chain, &rejection))?;
+        Ok(certified)
     }
 }

@@ -17,7 +17,7 @@ use crate::limits::{TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL, TCP_KEEPALIVE_PR
 use crate::proxy::{ProxyError, read_header};
 use crate::server_name::Hello;
 use crate::stream::{ClientConnectInfo, ClientStream, Transport};
-use crate::trust;
+use crate::verifier::REQUIRED;
 
 /// The first byte of a TLS record that carries a handshake (RFC 8446 section 5.1). The HTTP/2
 /// preface starts with `P`.
@@ -96,7 +96,7 @@ pub(crate) async fn handshake(
     let (transport, is_node, certified) = if is_tls {
         handshake_tls(tcp, peer_addr, &security).await?
     } else if let Some(gate) = security.gate.as_ref().filter(|gate| gate.requires_certificate()) {
-        return Err(rejected(gate, peer_addr, trust::REQUIRED));
+        return Err(rejected(gate, peer_addr, REQUIRED));
     } else if security.plaintext_allowed {
         (Transport::Left(tcp), false, None)
     } else {
@@ -137,17 +137,25 @@ async fn handshake_tls(
     let acceptor = security.acceptor.as_ref().ok_or(HandshakeError::TlsDisabled)?;
     let requested =
         security.gate.as_ref().and_then(|gate| Some((gate, gate.request_certificate(acceptor.config())?)));
-    let Some((gate, (config, trust))) = requested else {
+    let Some((gate, (config, verifier))) = requested else {
         return Ok((Transport::Right(Box::new(hello.accept(acceptor, tcp).await?)), false, None));
     };
-    let failed =
-        |error: io::Error| match error.get_ref().and_then(|cause| trust::rejection(cause.downcast_ref()?)) {
-            Some(reason) => rejected(gate, peer_addr, reason),
-            None => error.into(),
-        };
-    let tls = hello.accept(&TlsAcceptor::from(config), tcp).await.map_err(failed)?;
-    let certified =
-        tls.get_ref().1.peer_certificates().map(|chain| gate.admit(peer_addr.ip(), chain, &trust));
-    let certified = certified.transpose().map_err(|error| failed(io::Error::other(error)))?;
-    Ok((Transport::Right(Box::new(tls)), false, certified))
+    let accepted = hello.accept(&TlsAcceptor::from(config), tcp).await;
+    let (from, trust) = (peer_addr.ip(), &verifier.trust);
+    match (accepted, verifier.take_verified()) {
+        (Ok(tls), verified) => {
+            let certified = verified.map(|verified| gate.admit(from, verified, trust)).transpose();
+            Ok((Transport::Right(Box::new(tls)), false, certified.map_err(HandshakeError::Rejected)?))
+        }
+        (Err(_), Some((chain, Err(rejection)))) => {
+            Err(HandshakeError::Rejected(gate.reject(from, &chain, &rejection, trust)))
+        }
+        (Err(error), _) => Err(match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::NoCertificatesPresented) => rejected(gate, peer_addr, REQUIRED),
+            Some(rustls::Error::InvalidCertificate(_)) => {
+                rejected(gate, peer_addr, "the client has not proved that it has the key of its certificate")
+            }
+            _ => error.into(),
+        }),
+    }
 }

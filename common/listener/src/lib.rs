@@ -17,7 +17,8 @@
 //! | `accept` | bind, the accept loop, one short task per new connection |
 //! | `handshake` | what that task does |
 //! | `admission`, `settings` | the balancers and client certificates of all ports of a node |
-//! | `proxy`, `trust` | the PROXY header; the authorities and revocation lists |
+//! | `proxy` | the PROXY header |
+//! | `trust`, `revocation_lists`, `trust_files`, `verifier` | which client certificates are valid; the files that say so; one handshake |
 //! | `stream` | what the gRPC server gets for a connection |
 //! | `certificate` | where the certificate comes from; made at first start, reloaded when replaced |
 //! | `expiry` | when that certificate expires, as a metric |
@@ -49,10 +50,13 @@ mod limits;
 mod open_files;
 pub mod proxy;
 mod request_memory;
+mod revocation_lists;
 mod server_name;
 pub mod settings;
 mod stream;
 mod trust;
+mod trust_files;
+mod verifier;
 
 pub use accept::{BindError, ClientListener, Incoming, ListenerCounters, SocketError};
 pub use admission::Admission;

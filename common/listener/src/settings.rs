@@ -40,6 +40,9 @@ pub struct ClientCertificatesSection {
     /// Where NAME comes from: `cn` (the subject's common name), or the first alternative name of the type `dns`, `uri`
     /// or `email`. The first of these that a certificate has is used.
     pub name_from: Vec<NameField>,
+    /// Whether a subject may have several common names, as in Active Directory's `CN=shop,CN=Users,DC=bank`. The most
+    /// specific one counts, here `shop`. Set it only if the authority controls the whole subject.
+    pub several_common_names: bool,
     /// Ports that request a certificate, by their keys in `[listen]`. `remoting` includes `remoting_nameserver`.
     pub ports: Vec<PortName>,
     /// Ports that close a connection without a certificate, whatever `access.mode` is.
@@ -52,6 +55,7 @@ impl Default for ClientCertificatesSection {
             ca: String::new(),
             crl: String::new(),
             name_from: vec![NameField::Cn],
+            several_common_names: false,
             ports: ALL_PORTS.to_vec(),
             required: Vec::new(),
         }

@@ -1,27 +1,21 @@
-//! The authorities and revocation lists for client certificates, as they were read at one time.
+//! The authorities and revocation lists for client certificates, as they were read at one time (ADR 0095).
 //!
-//! A certificate is revoked if a list has its issuer and serial number. The lists come from the operator, like the
-//! authorities, so their signatures are not verified, and an outdated one still applies.
+//! webpki builds the path from a client's certificate to any entry of `ca`. The entries above that one extend it, and
+//! no certificate on the whole path may be revoked. webpki's own revocation check is not used, because it rejects
+//! lists of version 1, and reads only the first list of an issuer.
 
-use std::collections::{HashMap, HashSet};
-use std::io::Read as _;
 use std::sync::Arc;
 
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_peers::{InvalidSetting, files};
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, GeneralName, X509Certificate};
+use rustls::{DistinguishedName, RootCertStore};
+use rustls_pki_types::{CertificateDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
+use crate::revocation_lists::{Lists, Signer};
 use crate::server_name;
 use crate::settings::{ClientCertificatesSection, NameField};
-
-const CRL_BYTES_MAX: u64 = 64 * 1024 * 1024;
-const DER_SEQUENCE: u8 = 0x30;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
@@ -31,16 +25,119 @@ pub enum AdmissionError {
     File { key: &'static str, path: String, reason: String },
 }
 
+/// Why a client's certificate is not accepted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Rejection {
+    #[error("the client certificate is revoked")]
+    Revoked,
+    #[error("the client certificate is revoked with its authority \"{0}\"")]
+    AuthorityRevoked(String),
+    #[error(
+        "the authority \"{0}\" has no current list in client_certificates.crl, and access.refuse_stale_trust is set"
+    )]
+    RevocationsUnknown(String),
+    #[error("the client certificate has expired")]
+    Expired,
+    #[error("the client certificate is not valid yet")]
+    NotValidYet,
+    #[error("the client certificate is not from an authority in client_certificates.ca")]
+    UnknownIssuer,
+    #[error("the extended key usage of the client certificate lacks clientAuth")]
+    WrongUsage,
+    #[error("the client certificate is not a valid X.509 version 3 certificate of an end entity")]
+    Invalid,
+}
+
+impl From<webpki::Error> for Rejection {
+    fn from(error: webpki::Error) -> Self {
+        use webpki::Error::*;
+        match error {
+            CertExpired { .. } | InvalidCertValidity => Self::Expired,
+            CertNotValidYet { .. } => Self::NotValidYet,
+            UnknownIssuer | InvalidSignatureForPublicKey => Self::UnknownIssuer,
+            RequiredEkuNotFoundContext(_) => Self::WrongUsage,
+            _ => Self::Invalid,
+        }
+    }
+}
+
+/// A certificate, as far as its revocation goes.
+#[derive(Debug, Clone)]
+pub(crate) struct Link {
+    pub subject: Signer,
+    pub issuer: Signer,
+    serial: Vec<u8>,
+    expires_s: i64,
+}
+
+impl Link {
+    fn of(der: &CertificateDer<'_>) -> Option<Self> {
+        let certificate = parse(der)?;
+        Some(Self {
+            subject: Signer::of_subject(certificate.subject(), certificate.extensions()),
+            issuer: Signer::of_issuer(certificate.issuer(), certificate.extensions()),
+            serial: certificate.serial.to_bytes_be(),
+            expires_s: certificate.validity().not_after.timestamp(),
+        })
+    }
+}
+
+/// From a client's certificate up to an entry of `ca`.
+#[derive(Debug, Clone)]
+pub(crate) struct Path {
+    /// Without that entry.
+    links: Vec<Link>,
+    /// Its position in [`Authorities::links`].
+    anchor: usize,
+}
+
+impl Path {
+    pub fn expires_s(&self) -> i64 {
+        self.links.iter().map(|link| link.expires_s).min().unwrap_or(0)
+    }
+}
+
+/// The content of `client_certificates.ca`.
 #[derive(Debug)]
-pub(crate) struct Trust {
-    pub authorities: Vec<CertificateDer<'static>>,
-    paths: Arc<dyn ClientCertVerifier>,
-    /// Serial numbers by issuer.
-    revoked: HashMap<Vec<u8>, HashSet<Vec<u8>>>,
+pub(crate) struct Authorities {
+    pub certificates: Vec<CertificateDer<'static>>,
+    pub links: Vec<Link>,
+    anchors: RootCertStore,
     /// What is usable but probably not meant.
     pub warnings: Vec<String>,
-    /// The earliest time for which a list announces its successor, in Unix seconds.
-    pub next_update_s: Option<i64>,
+}
+
+impl Authorities {
+    pub fn read(path: &str) -> Result<Self, String> {
+        let certificates = files::read_certificates(path.as_ref()).map_err(|error| error.to_string())?;
+        let (mut links, mut anchors, mut warnings) = (Vec::new(), RootCertStore::empty(), Vec::new());
+        for der in &certificates {
+            let (link, parsed) = Link::of(der).zip(parse(der)).ok_or("a certificate in it is malformed")?;
+            if !parsed.is_ca() {
+                warnings.push(format!("\"{}\" is not the certificate of an authority", link.subject.text));
+            } else if link.expires_s < now_s() {
+                warnings.push(format!(
+                    "\"{}\" has expired, and is trusted until you remove it",
+                    link.subject.text
+                ));
+            }
+            anchors.add(der.clone()).map_err(|error| error.to_string())?;
+            links.push(link);
+        }
+        Ok(Self { certificates, links, anchors, warnings })
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Trust {
+    pub authorities: Arc<Authorities>,
+    pub lists: Lists,
+    /// A certificate is rejected unless every authority on its path has a current list.
+    needs_lists: bool,
+    /// For each authority: its own position and those of the authorities above it, or the revoked one among them.
+    ancestries: Vec<Result<Vec<usize>, usize>>,
+    /// The subjects of those that are not revoked.
+    pub hints: Vec<DistinguishedName>,
 }
 
 pub(crate) fn now_s() -> i64 {
@@ -48,115 +145,143 @@ pub(crate) fn now_s() -> i64 {
 }
 
 impl Trust {
-    pub fn read(section: &ClientCertificatesSection) -> Result<Self, AdmissionError> {
-        let of_ca = |reason: String| AdmissionError::File { key: "ca", path: section.ca.clone(), reason };
-        let of_crl = |reason: String| AdmissionError::File { key: "crl", path: section.crl.clone(), reason };
-        let listed =
-            files::read_certificates(section.ca.as_ref()).map_err(|error| of_ca(error.to_string()))?;
-        let parsed: Option<Vec<_>> = listed.iter().map(parse).collect();
-        let parsed = parsed.ok_or_else(|| of_ca("a certificate in it is malformed".to_owned()))?;
-        let (mut revoked, mut warnings) = (HashMap::<_, HashSet<_>>::new(), Vec::new());
-        let mut next_update_s = None;
-        for list in read_lists(&section.crl).map_err(of_crl)? {
-            let (_, list) = CertificateRevocationList::from_der(&list)
-                .map_err(|error| of_crl(format!("it is not a certificate revocation list: {error}")))?;
-            let issuer = list.issuer();
-            if !parsed.iter().any(|authority| authority.subject().as_raw() == issuer.as_raw()) {
-                let why = "which is not in client_certificates.ca; unless that is an intermediate, it revokes nothing";
-                warnings.push(of_crl(format!("a list is from \"{issuer}\", {why}")).to_string());
-            }
-            next_update_s =
-                next_update_s.into_iter().chain(list.next_update().map(|at| at.timestamp())).min();
-            let serials = list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be());
-            revoked.entry(issuer.as_raw().to_vec()).or_default().extend(serials);
-        }
-        let (mut roots, mut authorities) = (RootCertStore::empty(), Vec::new());
-        for (der, authority) in listed.iter().zip(&parsed).filter(|(_, of)| !is_listed(&revoked, of)) {
-            let mut warn =
-                |what| warnings.push(of_ca(format!("\"{}\" {what}", authority.subject())).to_string());
-            if !authority.is_ca() {
-                warn("is not the certificate of an authority");
-            } else if authority.validity().not_after.timestamp() < now_s() {
-                warn("has expired, and is trusted until you remove it");
-            }
-            roots.add(der.clone()).map_err(|error| of_ca(error.to_string()))?;
-            authorities.push(der.clone());
-        }
-        if authorities.is_empty() {
-            warnings.push(
-                of_crl("it revokes every authority, so all certificates are rejected".to_owned()).to_string(),
-            );
-            // The library needs a root, but `verify` never asks it.
-            roots.add_parsable_certificates(listed.iter().cloned());
-        }
-        let paths =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), server_name::provider()).build();
-        let paths = paths.map_err(|error| of_ca(error.to_string()))?;
-        Ok(Self { authorities, paths, revoked, warnings, next_update_s })
+    pub fn new(authorities: Arc<Authorities>, lists: Lists, needs_lists: bool) -> Self {
+        let ancestries = ancestries(&authorities.links, &lists);
+        let subjects = authorities.anchors.subjects().into_iter().zip(&ancestries);
+        let hints = subjects.filter(|(_, ancestry)| ancestry.is_ok()).map(|(subject, _)| subject).collect();
+        Self { authorities, lists, needs_lists, ancestries, hints }
     }
 
-    pub fn verify(
+    /// The entries of `ca` that are not revoked.
+    pub fn trusted(&self) -> impl Iterator<Item = &Signer> {
+        let all = self.authorities.links.iter().zip(&self.ancestries);
+        all.filter(|(_, ancestry)| ancestry.is_ok()).map(|(link, _)| &link.subject)
+    }
+
+    pub fn verify(&self, chain: &[CertificateDer<'_>], now_s: i64) -> Result<Path, Rejection> {
+        let path = self.build_path(chain, now_s, &|path| self.check(path, now_s))?;
+        // Also a certificate that the path does not use.
+        for der in chain {
+            let link = Link::of(der).ok_or(Rejection::Invalid)?;
+            if self.lists.revoke(&link.issuer, &link.serial) {
+                return Err(Rejection::AuthorityRevoked(link.subject.text));
+            }
+        }
+        Ok(path)
+    }
+
+    /// The path if one of the authorities has issued it, even if it is revoked or not valid now.
+    pub fn authentic_path(&self, chain: &[CertificateDer<'_>]) -> Option<Path> {
+        let leaf = parse(chain.first()?)?;
+        let (from_s, to_s) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+        self.build_path(chain, now_s().min(to_s).max(from_s), &|_| Ok(())).ok()
+    }
+
+    /// If `check` rejects a path, webpki tries the others.
+    fn build_path(
         &self,
         chain: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        if self.authorities.is_empty() {
-            return Err(CertificateError::Revoked.into());
+        now_s: i64,
+        check: &dyn Fn(&Path) -> Result<(), Rejection>,
+    ) -> Result<Path, Rejection> {
+        let (leaf, intermediates) = chain.split_first().ok_or(Rejection::Invalid)?;
+        let (leaf, anchors) = (EndEntityCert::try_from(leaf)?, &self.authorities.anchors.roots);
+        let checked = std::cell::RefCell::new(None);
+        let on_path = |found: &VerifiedPath<'_>| {
+            let intermediates = found.intermediate_certificates().map(|certificate| certificate.der());
+            let certificates = std::iter::once(found.end_entity().der()).chain(intermediates);
+            let links: Option<Vec<_>> = certificates.map(|der| Link::of(&der)).collect();
+            let anchor = anchors.iter().position(|anchor| std::ptr::eq(anchor, found.anchor()));
+            let path = links.zip(anchor).map(|(links, anchor)| Path { links, anchor });
+            let outcome = path.ok_or(Rejection::Invalid).and_then(|path| check(&path).map(|()| path));
+            let verdict = if outcome.is_ok() { Ok(()) } else { Err(webpki::Error::CertRevoked) };
+            checked.replace(Some(outcome));
+            verdict
+        };
+        let built = leaf.verify_for_usage(
+            server_name::provider().signature_verification_algorithms.all,
+            anchors,
+            intermediates,
+            UnixTime::since_unix_epoch(std::time::Duration::from_secs(now_s.max(0) as u64)),
+            KeyUsage::client_auth(),
+            None,
+            Some(&on_path),
+        );
+        match (built, checked.take()) {
+            (Ok(_), Some(Ok(path))) => Ok(path),
+            (_, Some(Err(rejection))) => Err(rejection),
+            (built, _) => Err(built.err().map_or(Rejection::Invalid, Rejection::from)),
         }
-        let verified = self.paths.verify_client_cert(leaf, intermediates, now)?;
-        self.check_revocation(chain).map(|()| verified)
     }
 
-    pub fn check_revocation(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
-        for certificate in chain {
-            if is_listed(&self.revoked, &parse(certificate).ok_or(CertificateError::BadEncoding)?) {
-                return Err(CertificateError::Revoked.into());
-            }
+    /// Verifies no signature. The path must come from the same authorities.
+    pub fn check(&self, path: &Path, now_s: i64) -> Result<(), Rejection> {
+        match path.links.iter().position(|link| self.lists.revoke(&link.issuer, &link.serial)) {
+            Some(0) => return Err(Rejection::Revoked),
+            Some(at) => return Err(Rejection::AuthorityRevoked(path.links[at].subject.text.clone())),
+            None => {}
         }
-        Ok(())
+        if let Err(revoked) = self.ancestries[path.anchor] {
+            return Err(Rejection::AuthorityRevoked(self.authorities.links[revoked].subject.text.clone()));
+        }
+        match self.signers(path).find(|signer| self.needs_lists && !self.is_known(signer, now_s)) {
+            Some(signer) => Err(Rejection::RevocationsUnknown(signer.text.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// The authorities that can revoke a certificate on the path.
+    pub fn signers<'t>(&'t self, path: &'t Path) -> impl Iterator<Item = &'t Signer> {
+        let above = self.ancestries[path.anchor].iter().flatten().map(|at| &self.authorities.links[*at]);
+        path.links.iter().skip(1).chain(above).map(|link| &link.subject)
+    }
+
+    pub fn is_known(&self, signer: &Signer, now_s: i64) -> bool {
+        self.lists.known_until_s(signer).is_some_and(|until_s| now_s <= until_s)
     }
 }
 
-fn is_listed(revoked: &HashMap<Vec<u8>, HashSet<Vec<u8>>>, certificate: &X509Certificate<'_>) -> bool {
-    let serials = revoked.get(certificate.issuer().as_raw());
-    serials.is_some_and(|serials| serials.contains(&certificate.serial.to_bytes_be()))
+/// An authority that was certified twice is revoked only if both of its issuers are.
+fn ancestries(links: &[Link], lists: &Lists) -> Vec<Result<Vec<usize>, usize>> {
+    let issuers_of = |at: usize| {
+        let is_root = links[at].issuer.matches(&links[at].subject);
+        (0..links.len()).filter(move |other| !is_root && links[*other].subject.matches(&links[at].issuer))
+    };
+    let listed = links.iter().map(|link| lists.revoke(&link.issuer, &link.serial));
+    let mut revoked_with = Vec::from_iter((0..).zip(listed).map(|(at, is_listed)| is_listed.then_some(at)));
+    while let Some((at, cause)) = (0..links.len()).filter(|at| revoked_with[*at].is_none()).find_map(|at| {
+        let causes: Vec<usize> = issuers_of(at).map(|issuer| revoked_with[issuer]).collect::<Option<_>>()?;
+        Some((at, *causes.first()?))
+    }) {
+        revoked_with[at] = Some(cause);
+    }
+    let ancestry = |at: usize| {
+        let mut ancestry = vec![at];
+        while let Some(issuer) = issuers_of(ancestry[ancestry.len() - 1])
+            .find(|issuer| revoked_with[*issuer].is_none() && !ancestry.contains(issuer))
+        {
+            ancestry.push(issuer);
+        }
+        ancestry
+    };
+    (0..links.len()).map(|at| revoked_with[at].map_or_else(|| Ok(ancestry(at)), Err)).collect()
 }
 
 pub(crate) fn parse<'c>(certificate: &'c CertificateDer<'_>) -> Option<X509Certificate<'c>> {
     X509Certificate::from_der(certificate).ok().map(|(_, parsed)| parsed)
 }
 
-fn read_lists(path: &str) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
-    if path.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut content = Vec::new();
-    let read =
-        std::fs::File::open(path).and_then(|file| file.take(CRL_BYTES_MAX + 1).read_to_end(&mut content));
-    if read.map_err(|error| format!("cannot be read: {error}"))? as u64 > CRL_BYTES_MAX {
-        return Err(format!("it is larger than {CRL_BYTES_MAX} bytes"));
-    }
-    if content.first() == Some(&DER_SEQUENCE) {
-        let is_one = CertificateRevocationList::from_der(&content).is_ok_and(|(rest, _)| rest.is_empty());
-        let why = "it is not one whole revocation list in DER; convert several to PEM";
-        return if is_one { Ok(vec![content.into()]) } else { Err(why.to_owned()) };
-    }
-    let pem = ledgermq_common::input::unmarked(&content).map_err(|error| error.to_string())?;
-    match CertificateRevocationListDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
-        Ok(lists) if lists.is_empty() => Err("it contains no PEM block of the type X509 CRL".to_owned()),
-        lists => lists.map_err(|error| format!("it is not valid PEM: {error}")),
-    }
-}
-
-/// Several common names are no name, because tools disagree on which one counts.
-pub(crate) fn name_of<'c>(certificate: &'c X509Certificate<'_>, fields: &[NameField]) -> Option<&'c str> {
+/// Several common names are no name by default, because tools disagree on which one counts.
+pub(crate) fn name_of<'c>(
+    certificate: &'c X509Certificate<'_>,
+    section: &ClientCertificatesSection,
+) -> Option<&'c str> {
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     let alternatives = alternatives.map_or(&[][..], |extension| &extension.value.general_names);
-    fields.iter().find_map(|field| {
+    section.name_from.iter().find_map(|field| {
         if *field == NameField::Cn {
-            let mut names = certificate.subject().iter_common_name();
-            return names.next().filter(|_| names.next().is_none())?.as_str().ok();
+            let names = Vec::from_iter(certificate.subject().iter_common_name());
+            return names.last().filter(|_| names.len() == 1 || section.several_common_names)?.as_str().ok();
         }
         alternatives.iter().find_map(|name| match (field, name) {
             (NameField::Dns, GeneralName::DNSName(name))
@@ -166,76 +291,3 @@ pub(crate) fn name_of<'c>(certificate: &'c X509Certificate<'_>, fields: &[NameFi
         })
     })
 }
-
-/// For the handshakes of one port.
-#[derive(Debug)]
-pub(crate) struct Verifier {
-    pub trust: Arc<Trust>,
-    pub is_required: bool,
-}
-
-impl ClientCertVerifier for Verifier {
-    fn client_auth_mandatory(&self) -> bool {
-        self.is_required
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.trust.paths.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let chain = std::iter::once(leaf).chain(intermediates).map(|der| CertificateDer::from(&der[..]));
-        self.trust.verify(&Vec::from_iter(chain), now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.trust.paths.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.trust.paths.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.paths.supported_verify_schemes()
-    }
-}
-
-/// Why a client's certificate was not accepted; `None` if the error is about something else.
-pub(crate) fn rejection(error: &rustls::Error) -> Option<&'static str> {
-    use CertificateError::*;
-    Some(match error {
-        rustls::Error::NoCertificatesPresented => REQUIRED,
-        rustls::Error::InvalidCertificate(error) => match error {
-            Revoked => "the client certificate is revoked",
-            Expired | ExpiredContext { .. } => "the client certificate has expired",
-            NotValidYet | NotValidYetContext { .. } => "the client certificate is not valid yet",
-            UnknownIssuer | BadSignature => {
-                "the client certificate is not from an authority in client_certificates.ca"
-            }
-            InvalidPurpose | InvalidPurposeContext { .. } => {
-                "the extended key usage of the client certificate lacks clientAuth"
-            }
-            _ => "the client certificate is not a valid X.509 version 3 certificate of an end entity",
-        },
-        _ => return None,
-    })
-}
-
-pub(crate) const REQUIRED: &str =
-    "the port is in client_certificates.required, and the client has no certificate";

@@ -3,6 +3,7 @@
 
 mod exposition;
 pub mod metrics;
+pub mod trust;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};

@@ -41,6 +41,12 @@ metrics! {
         gauge ledgermq_settings_differing() "Configuration keys in which this node differs from most others."
         counter ledgermq_access_refused_total()
             "Requests that failed authentication or authorization; access.mode = permissive serves them anyway."
+        gauge ledgermq_trust_stale(source, name)
+            "1 while a revocation may not have reached this node. The sources are users, oidc and crl."
+        gauge ledgermq_trust_age_seconds(source, name)
+            "Time since the users were confirmed, the issuer's keys were fetched, or the revocation list was issued."
+        gauge ledgermq_trust_version(source, name)
+            "Log index of the users, count of the issuer's key sets since the start, or number of the revocation list."
         gauge ledgermq_open_to_everybody()
             "1 if this node is reachable from other machines and access control is not enforced."
         gauge ledgermq_long_polls() "Long polls that are waiting for a message."
@@ -167,6 +173,7 @@ metrics! {
         counter ledgermq_mqtt_messages_in_total() "Messages of MQTT clients that were accepted."
         counter ledgermq_mqtt_messages_rejected_total() "Messages of MQTT clients that were rejected."
         counter ledgermq_mqtt_messages_out_total() "Messages sent to MQTT clients."
+        counter ledgermq_mqtt_messages_denied_total() "Messages that were skipped because their subscriber may not receive them."
         counter ledgermq_mqtt_messages_too_large_total()
             "Messages that were skipped because they exceed the subscriber's Maximum Packet Size."
         counter ledgermq_mqtt_messages_undeliverable_total()

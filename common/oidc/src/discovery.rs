@@ -1,5 +1,6 @@
 //! What the issuer publishes: its metadata (OpenID Connect Discovery) and its signing keys.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::DecodingKey;
@@ -7,6 +8,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
 use ledgermq_common::names::excerpt;
 use ledgermq_peers::files;
 use reqwest::{Certificate, Client, Method, RequestBuilder, Url, redirect};
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -26,19 +28,25 @@ pub(crate) struct Metadata {
     pub token_endpoint: String,
     #[serde(default)]
     pub claims_supported: Vec<String>,
+    #[serde(default)]
+    pub subject_types_supported: Vec<String>,
 }
 
 pub(crate) struct Published {
     pub metadata: Metadata,
-    /// Each with its id, if it has one.
-    pub keys: Vec<(Option<String>, DecodingKey)>,
-    /// The keys as they came, to notice a change.
-    pub key_set: Vec<Value>,
+    pub keys: Vec<SigningKey>,
+}
+
+pub(crate) struct SigningKey {
+    pub id: Option<String>,
+    pub key: DecodingKey,
+    /// Of the issuer's URL and the public key.
+    pub fingerprint: u64,
 }
 
 /// Begins a request. It hides the client's type, because the compiler would examine all of it for every future that
 /// holds an [`Issuer`](crate::Issuer), which takes minutes in the broker.
-pub(crate) type Http = Box<dyn Fn(Method, Url) -> RequestBuilder + Send + Sync>;
+pub(crate) type Http = Arc<dyn Fn(Method, Url) -> RequestBuilder + Send + Sync>;
 
 pub(crate) fn http_client(section: &OidcSection) -> Result<Http, String> {
     let url = protected_url(&section.issuer);
@@ -56,22 +64,27 @@ pub(crate) fn http_client(section: &OidcSection) -> Result<Http, String> {
         client = client.tls_certs_only([]);
     }
     let client = client.build().map_err(|error| with_causes(&error))?;
-    Ok(Box::new(move |method, url| client.request(method, url)))
+    Ok(Arc::new(move |method, url| client.request(method, url)))
 }
 
-pub(crate) async fn fetch(http: &Http, section: &OidcSection) -> Result<Published, String> {
+pub(crate) async fn fetch(
+    http: &Http,
+    section: &OidcSection,
+    token: Option<&str>,
+) -> Result<Published, String> {
     #[derive(Deserialize)]
     struct KeySet {
         keys: Vec<Value>,
     }
 
+    let get = |url| token.into_iter().fold(http(Method::GET, url), RequestBuilder::bearer_auth);
     let discovery = format!("{}/.well-known/openid-configuration", section.issuer.trim_end_matches('/'));
-    let metadata: Metadata = json(&discovery, |url| http(Method::GET, url)).await?;
+    let metadata: Metadata = json(&discovery, get).await?;
     if metadata.issuer != section.issuer {
         let own: String = metadata.issuer.chars().filter(|letter| !letter.is_control()).take(300).collect();
         return Err(format!("the issuer calls itself \"{own}\"; oidc.issuer must be exactly that"));
     }
-    let KeySet { keys: key_set } = json(&metadata.jwks_uri, |url| http(Method::GET, url)).await?;
+    let KeySet { keys: key_set } = json(&metadata.jwks_uri, get).await?;
     // A set may also have keys for encryption, and of types that are unknown here.
     let usable = key_set.iter().filter_map(|key| {
         let key = Jwk::deserialize(key).ok()?;
@@ -79,9 +92,11 @@ pub(crate) async fn fetch(http: &Http, section: &OidcSection) -> Result<Publishe
             key.common.public_key_use.as_ref().is_none_or(|of| *of == PublicKeyUse::Signature);
         let is_public = !matches!(key.algorithm, AlgorithmParameters::OctetKey(_));
         let decoding = DecodingKey::from_jwk(&key).ok().filter(|_| is_for_signatures && is_public)?;
-        Some((key.common.key_id, decoding))
+        let public = format!("{} {}", section.issuer, serde_json::to_string(&key.algorithm).ok()?);
+        let fingerprint = u64::from_be_bytes(*digest(&SHA256, public.as_bytes()).as_ref().first_chunk()?);
+        Some(SigningKey { id: key.common.key_id, key: decoding, fingerprint })
     });
-    Ok(Published { keys: usable.collect(), metadata, key_set })
+    Ok(Published { keys: usable.collect(), metadata })
 }
 
 pub(crate) async fn json<T: DeserializeOwned>(

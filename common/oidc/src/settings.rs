@@ -1,4 +1,4 @@
-//! `[oidc]`: the same section for brokers and nameservers.
+//! `[oidc]` and `[[oidc_issuers]]`: the same for brokers and nameservers.
 
 use std::net::IpAddr;
 
@@ -22,6 +22,8 @@ pub struct OidcSection {
     pub audience: String,
     /// PEM file of the authorities for the issuer's HTTPS certificate. If empty, those of the system are used.
     pub ca: String,
+    /// File with a bearer token for fetching the issuer's keys, as Kubernetes' API server requires.
+    pub discovery_token_file: String,
     /// Accepted signature algorithms, of RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA.
     pub algorithms: Vec<String>,
     /// Claim that contains NAME. Choose one that its owner cannot change.
@@ -48,6 +50,7 @@ impl Default for OidcSection {
             issuer: String::new(),
             audience: String::new(),
             ca: String::new(),
+            discovery_token_file: String::new(),
             algorithms: ["RS256", "PS256", "ES256"].map(str::to_owned).to_vec(),
             name_claim: "sub".to_owned(),
             groups_claim: "groups".to_owned(),
@@ -60,7 +63,122 @@ impl Default for OidcSection {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct IssuerEntry {
+    /// Short name of this issuer, of lower-case letters, digits and hyphens. With `k8s`, its principals are
+    /// `oidc:k8s:NAME`, and their groups `oidc-group:k8s:GROUP`.
+    pub name: String,
+    /// As `oidc.issuer`.
+    pub issuer: String,
+    /// As `oidc.audience`.
+    pub audience: String,
+    /// As `oidc.ca`.
+    pub ca: String,
+    /// As `oidc.discovery_token_file`.
+    pub discovery_token_file: String,
+    /// As `oidc.algorithms`, with its default.
+    pub algorithms: Vec<String>,
+    /// As `oidc.name_claim`, with its default.
+    pub name_claim: String,
+    /// As `oidc.groups_claim`, with its default.
+    pub groups_claim: String,
+}
+
+impl Default for IssuerEntry {
+    fn default() -> Self {
+        let OidcSection {
+            issuer,
+            audience,
+            ca,
+            discovery_token_file,
+            algorithms,
+            name_claim,
+            groups_claim,
+            ..
+        } = OidcSection::default();
+        Self {
+            name: String::new(),
+            issuer,
+            audience,
+            ca,
+            discovery_token_file,
+            algorithms,
+            name_claim,
+            groups_claim,
+        }
+    }
+}
+
+impl IssuerEntry {
+    pub(crate) fn section(&self) -> OidcSection {
+        let Self {
+            name: _,
+            issuer,
+            audience,
+            ca,
+            discovery_token_file,
+            algorithms,
+            name_claim,
+            groups_claim,
+        } = self.clone();
+        OidcSection {
+            issuer,
+            audience,
+            ca,
+            discovery_token_file,
+            algorithms,
+            name_claim,
+            groups_claim,
+            ..OidcSection::default()
+        }
+    }
+
+    /// The key of an entry that corresponds to one of `[oidc]`.
+    pub(crate) fn key(of_section: &'static str) -> &'static str {
+        const KEYS: [&str; 6] = [
+            "oidc_issuers.issuer",
+            "oidc_issuers.audience",
+            "oidc_issuers.ca",
+            "oidc_issuers.discovery_token_file",
+            "oidc_issuers.algorithms",
+            "oidc_issuers.name_claim",
+        ];
+        let field = |key: &'static str| key.split_once('.').map(|(_, field)| field);
+        KEYS.into_iter().find(|key| field(key) == field(of_section)).unwrap_or(of_section)
+    }
+}
+
 impl OidcSection {
+    /// Checks this section and the further issuers.
+    pub fn validate_with(&self, entries: &[IssuerEntry]) -> Result<(), InvalidSetting> {
+        self.validate()?;
+        for (at, entry) in entries.iter().enumerate() {
+            let invalid =
+                |key, value: &String, reason| Err(InvalidSetting { key, value: value.clone(), reason });
+            let is_legal = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+            if !(1..=32).contains(&entry.name.len()) || !entry.name.bytes().all(is_legal) {
+                return invalid(
+                    "oidc_issuers.name",
+                    &entry.name,
+                    "must have 1 to 32 lower-case letters, digits or hyphens",
+                );
+            }
+            if entries[..at].iter().any(|other| other.name == entry.name) {
+                return invalid("oidc_issuers.name", &entry.name, "is used twice");
+            }
+            if entry.issuer.is_empty() {
+                return invalid("oidc_issuers.issuer", &entry.issuer, "must be the URL of the issuer");
+            }
+            if entry.issuer == self.issuer || entries[..at].iter().any(|other| other.issuer == entry.issuer) {
+                return invalid("oidc_issuers.issuer", &entry.issuer, "is listed twice");
+            }
+            let checked = entry.section().validate();
+            checked.map_err(|invalid| InvalidSetting { key: IssuerEntry::key(invalid.key), ..invalid })?;
+        }
+        Ok(())
+    }
+
     /// Checks what can be told without files and without the issuer.
     pub fn validate(&self) -> Result<(), InvalidSetting> {
         let require = |holds: bool, key, value: &str, reason| {

@@ -6,14 +6,16 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ledgermq_access::Identity;
+use ledgermq_access::principal::ALIAS;
 use reqwest::{Method, Url};
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use crate::claims::unverified;
 use crate::discovery::json;
-use crate::issuer::{Issuer, TokenError, invalid, now_s};
+use crate::issuer::{Issuer, TokenError, invalid, now_s, off_runtime, read_secret};
 use crate::settings::protected_url;
 
 /// The beginning of a sign-on.
@@ -78,6 +80,8 @@ impl Issuer {
         #[derive(Deserialize)]
         struct Tokens {
             id_token: String,
+            #[serde(default)]
+            access_token: String,
         }
 
         let [expected_state, nonce, verifier] = derived(secret);
@@ -98,15 +102,24 @@ impl Issuer {
             ("code_verifier", &verifier),
             ("client_id", client_id),
         ];
-        form.extend(self.client_secret.as_deref().map(|secret| ("client_secret", secret)));
+        let (file, http) = (self.section.client_secret_file.clone(), self.http());
+        let client_secret = off_runtime(move || read_secret(&file)).await;
+        let client_secret =
+            client_secret.map_err(|why| TokenError::Unavailable(format!("oidc.client_secret_file {why}")))?;
+        form.extend(client_secret.as_deref().map(|secret| ("client_secret", secret)));
         let tokens: Tokens =
-            json(&keys.published.metadata.token_endpoint, |url| (self.http)(Method::POST, url).form(&form))
+            json(&keys.published.metadata.token_endpoint, |url| http(Method::POST, url).form(&form))
                 .await
                 .map_err(|why| invalid(format!("the issuer did not accept the sign-on: {why}")))?;
-        let (_, claims) = self.claims(&tokens.id_token, client_id, by).await?;
+        let (_, (claims, _)) = self.claims(&tokens.id_token, client_id, by).await?;
         if claims["nonce"].as_str() != Some(&nonce) {
             return Err(invalid("the ID token belongs to another sign-on"));
         }
-        Ok(Identity { expires_s: now_s() + self.section.session_lifetime_s, ..self.identity(&claims)? })
+        let identity = self.identity(&claims)?;
+        // Okta's access tokens have another `sub` than its ID tokens. A block of that name must end the session too.
+        let alias = unverified(&tokens.access_token).and_then(|claims| self.name(&claims).ok());
+        let alias = alias.filter(|alias| **alias != *identity.name).map(|alias| format!("{ALIAS}{alias}"));
+        let groups = identity.groups.iter().cloned().chain(alias).collect();
+        Ok(Identity { expires_s: now_s() + self.section.session_lifetime_s, groups, ..identity })
     }
 }

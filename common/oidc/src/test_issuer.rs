@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Redirect;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -39,6 +39,10 @@ struct Shared {
 struct Inner {
     /// The position is the id. The last one signs.
     keys: Vec<Option<EcdsaKeyPair>>,
+    /// What is served in place of the keys.
+    key_set: Option<Value>,
+    /// The bearer token that a request for the keys needs.
+    discovery_token: Option<String>,
     is_down: bool,
     key_requests: usize,
     /// The claims of the next sign-on.
@@ -77,6 +81,20 @@ impl TestIssuer {
         keys.iter_mut().filter(|_| !keeps_old).for_each(|key| *key = None);
         let stored = EcdsaKeyPair::generate_pkcs8(&ES256, &random).expect("random numbers");
         keys.push(EcdsaKeyPair::from_pkcs8(&ES256, stored.as_ref(), &random).ok());
+    }
+
+    /// The keys as they are published.
+    pub fn key_set(&self) -> Value {
+        self.shared.state.lock().published()
+    }
+
+    /// Serves this in place of the keys, until it is `None`.
+    pub fn publish(&self, key_set: Option<Value>) {
+        self.shared.state.lock().key_set = key_set;
+    }
+
+    pub fn require_discovery_token(&self, token: &str) {
+        self.shared.state.lock().discovery_token = Some(format!("Bearer {token}"));
     }
 
     pub fn set_down(&self, is_down: bool) {
@@ -135,14 +153,25 @@ async fn metadata(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Stat
     if shared.state.lock().is_down { Err(StatusCode::SERVICE_UNAVAILABLE) } else { Ok(Json(metadata)) }
 }
 
-async fn keys(State(shared): State<Arc<Shared>>) -> Json<Value> {
+impl Inner {
+    fn published(&self) -> Value {
+        let keys = self.keys.iter().enumerate().filter_map(|(id, key)| {
+            let (x, y) = key.as_ref()?.public_key().as_ref()[1..].split_at(32);
+            Some(json!({ "kty": "EC", "crv": "P-256", "kid": id.to_string(), "x": BASE64.encode(x), "y": BASE64.encode(y) }))
+        });
+        self.key_set.clone().unwrap_or_else(|| json!({ "keys": Vec::from_iter(keys) }))
+    }
+}
+
+async fn keys(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<Json<Value>, StatusCode> {
     let mut state = shared.state.lock();
     state.key_requests += 1;
-    let keys = state.keys.iter().enumerate().filter_map(|(id, key)| {
-        let (x, y) = key.as_ref()?.public_key().as_ref()[1..].split_at(32);
-        Some(json!({ "kty": "EC", "crv": "P-256", "kid": id.to_string(), "x": BASE64.encode(x), "y": BASE64.encode(y) }))
-    });
-    Json(json!({ "keys": Vec::from_iter(keys) }))
+    match &state.discovery_token {
+        Some(token) if headers.get("authorization").is_none_or(|sent| sent != token) => {
+            Err(StatusCode::FORBIDDEN)
+        }
+        _ => Ok(Json(state.published())),
+    }
 }
 
 async fn authorize(State(shared): State<Arc<Shared>>, Query(asked): Query<Parameters>) -> Redirect {
@@ -159,5 +188,8 @@ async fn token(State(shared): State<Arc<Shared>>, body: String) -> Result<Json<V
     let asked = asked.filter(|asked| asked["code_challenge"] == challenge).ok_or(StatusCode::BAD_REQUEST)?;
     let mut claims = shared.state.lock().person.clone();
     (claims["aud"], claims["nonce"]) = (json!(asked["client_id"]), json!(asked["nonce"]));
-    Ok(Json(json!({ "id_token": shared.signed(&json!({}), &claims) })))
+    // As Okta does, it gives the access token another subject.
+    let login = json!({ "sub": format!("{}@example.com", claims["sub"].as_str().unwrap_or_default()) });
+    let [id_token, access_token] = [claims, login].map(|claims| shared.signed(&json!({}), &claims));
+    Ok(Json(json!({ "id_token": id_token, "access_token": access_token })))
 }

@@ -58,7 +58,6 @@ async fn a_token_is_rejected_for_each_thing_that_can_be_wrong() {
         (with(json!({ "aud": null })), "lacks the claim aud"),
         (with(json!({ "exp": null })), "lacks the claim exp"),
         (with(json!({ "exp": "never" })), "lacks the claim exp"),
-        (server.token("alice", &[], 0), "has expired"),
         (with(json!({ "nbf": u32::MAX })), "not valid yet"),
         (with(json!({ "sub": null })), "oidc.name_claim"),
         (with(json!({ "sub": "a\nb" })), "control characters"),
@@ -72,6 +71,8 @@ async fn a_token_is_rejected_for_each_thing_that_can_be_wrong() {
             "{expected}: {found:?}"
         );
     }
+    let expired = verify(&issuer, &server.token("alice", &[], 0)).await;
+    assert_eq!(expired, Err(TokenError::Expired("oidc:alice".to_owned())));
     assert_eq!(other.key_requests(), 0, "an address in a token is never fetched");
 }
 
@@ -130,4 +131,35 @@ async fn a_check_names_the_setting_that_does_not_fit_the_issuer() {
     ] {
         assert_eq!(section.validate().unwrap_err().key, key);
     }
+}
+
+#[tokio::test]
+async fn a_token_is_verified_once_and_not_with_keys_that_are_a_day_old() {
+    let server = TestIssuer::start().await.unwrap();
+    let (issuer, token) = (following(&server.section()), server.token("alice", &[], 600));
+    for _ in 0..100 {
+        verify(&issuer, &token).await.unwrap();
+    }
+    assert_eq!(issuer.verifications(), 1);
+    server.set_down(true);
+    let unknown_key = server.signed(&json!({ "kid": "unknown" }), &json!({}));
+    verify(&issuer, &unknown_key).await.unwrap_err();
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(24 * 3_600)).await;
+    tokio::time::resume();
+    assert!(matches!(verify(&issuer, &token).await, Err(TokenError::Unavailable(_))));
+}
+
+#[tokio::test]
+async fn a_rotated_secret_file_is_read_again() {
+    let (server, files) = (TestIssuer::start().await.unwrap(), tempfile::tempdir().unwrap());
+    let file = files.path().join("token");
+    std::fs::write(&file, "old").unwrap();
+    server.require_discovery_token("new");
+    let issuer =
+        following(&OidcSection { discovery_token_file: file.display().to_string(), ..server.section() });
+    let token = server.token("alice", &[], 600);
+    assert!(matches!(verify(&issuer, &token).await, Err(TokenError::Unavailable(_))));
+    std::fs::write(&file, "new").unwrap();
+    verify(&issuer, &token).await.unwrap();
 }

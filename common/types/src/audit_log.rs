@@ -276,6 +276,8 @@ pub enum Broken {
     OutOfOrder { number: u64, expected: u64 },
     #[error("event {number} was altered, or the hash that the next event has of it")]
     Altered { number: u64 },
+    #[error("there are two different events {number}, and no restore or recovery explains that")]
+    Twice { number: u64 },
     #[error("event {last} or the trailer was altered, or events were added")]
     Trailer { last: u64 },
 }

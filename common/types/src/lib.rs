@@ -2,6 +2,7 @@
 //! clock; and what commands read and print. No socket or thread is opened here.
 
 pub mod audit;
+pub mod audit_copy;
 pub mod audit_log;
 pub mod body;
 pub mod clock;

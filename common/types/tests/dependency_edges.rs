@@ -23,10 +23,10 @@ const ALLOWED: &str = "
     mqtt-front: common listener edge mqtt;
     raft-store: common peers proto;
     state: access common raft-store records;
-    listener: access common peers;
-    oidc: access common peers;
+    listener: access common monitoring peers;
+    oidc: access common monitoring peers;
     schemas: common peers;
-    edge: access common oidc peers proto filter records;
+    edge: access common monitoring oidc peers proto filter records;
     admin: access common proto edge schemas;
     grpc: access common proto listener edge admin;
     remoting-front: access common proto listener edge admin remoting;
@@ -54,7 +54,7 @@ const ALLOWED: &str = "
     harness: common oidc proto client raft-store bench checkers cluster faultfs faultnet mqtt kafka records remoting
         remoting-client;
     bench: mqtt common client proto records remoting remoting-client;
-    ledgermq: admin backup common proto client broker nameserver gateway bench cluster faultfs harness migration
+    ledgermq: access admin backup common proto client broker nameserver gateway bench cluster faultfs harness migration
         remoting-client schemas;
     sim: common peers proto raft-store records state edge admin broker;
     fuzz: common listener proto filter raft-store remoting kafka mqtt records state edge grpc http broker-config nameserver;

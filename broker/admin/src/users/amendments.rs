@@ -124,7 +124,7 @@ impl Cluster {
             let amend = wire::AmendUser { change: Some(change), expected: user.as_ref().map(entry_of_user) };
             match self.operate(&home, Operation::AmendUser(amend)).await {
                 Ok(changed) => {
-                    await_propagation(self, changed).await;
+                    await_propagation(self, changed, user.is_none()).await;
                     break;
                 }
                 Err(error) if error.kind == ErrorKind::FailedPrecondition => {

@@ -1,6 +1,7 @@
 //! Topics that clients create: by their first send, or with a number of partitions.
 
 use futures_util::future::try_join_all;
+use ledgermq_common::audit::{AuditEvent, fields, json};
 use ledgermq_common::limits::TOPIC_QUEUES_MAX;
 use ledgermq_common::topic_config::Values;
 use ledgermq_common::{GroupId, GroupName, TopicName};
@@ -62,6 +63,7 @@ impl Metadata {
                 draft.push(&group, &create);
             }
             if draft.run().await? {
+                self.note_created(context, name);
                 break self.describe(context, name).await?;
             }
         };
@@ -91,9 +93,20 @@ impl Metadata {
                 draft.operate(&group, Operation::Catalog(CatalogOperation { kind: Some(kind) }));
             }
             if draft.run().await? {
+                if is_automatic {
+                    self.note_created(context, name);
+                }
                 return Ok(true);
             }
         }
+    }
+
+    /// For a topic that a client has created by using it.
+    fn note_created(&self, context: &CallContext, name: &TopicName) {
+        let parameters = fields(json!({ "name": name.as_str(), "automatic": true }));
+        self.router
+            .guard()
+            .note_change(context, AuditEvent::new("create topic", &format!("Topic:{name}"), parameters));
     }
 
     /// Has every broker group validate its part of a new topic, and returns the queues of each.

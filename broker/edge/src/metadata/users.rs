@@ -25,6 +25,15 @@ use crate::routing::leader_watch::{PAUSE, PAUSE_AFTER_FAILURE, POLL, RESPONSE_GR
 
 /// Until the broker groups are known.
 const CLUSTER_WITHIN: Duration = Duration::from_secs(10);
+/// So many polls fit into `access.users_max_age_s`, so that one failure does not make the copy stale.
+const POLLS_PER_MAX_AGE: u32 = 3;
+
+enum Read {
+    Changed(u64, Replica),
+    Unchanged,
+    /// Something changed between two pages.
+    Torn,
+}
 
 /// What the guard has, in the form that a change applies to.
 #[derive(Clone)]
@@ -36,7 +45,7 @@ struct Replica {
 }
 
 impl Metadata {
-    /// Keeps this node's copy of the users and the issuer's keys, and reports activity, for as long as it runs.
+    /// Keeps this node's copy of the users and the issuers' keys, and reports activity, for as long as it runs.
     pub fn follow_users(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let followed = async {
@@ -51,10 +60,12 @@ impl Metadata {
                     self.follow_home(&cluster.name, &home.name).await;
                 }
             };
-            let issuer = self.router.guard().issuer();
+            let guard = self.router.guard();
+            let on_new_keys = || guard.wake_connections();
             tokio::select! {
                 () = followed => {}
-                Some(()) = OptionFuture::from(issuer.map(|issuer| issuer.keep_fresh())) => {}
+                Some(()) = OptionFuture::from(guard.issuers().map(|all| all.keep_fresh(&on_new_keys))) => {}
+                () = guard.watch_age() => {}
                 () = self.keep_reporting_activity() => {}
                 () = self.router.stopping().cancelled() => {}
             }
@@ -62,15 +73,24 @@ impl Metadata {
     }
 
     async fn follow_home(&self, cluster: &str, home: &GroupName) {
-        let mut known = self.empty_replica();
+        let (mut known, guard) = (self.empty_replica(), self.router.guard());
+        let usual_poll = POLL.min(guard.users_max_age() / POLLS_PER_MAX_AGE);
+        let mut poll = usual_poll;
         // A local leader that is stopping responds without yielding, so the caller would never see the stop.
         while !self.router.stopping().is_cancelled() {
-            match self.next_replica(home, &known).await {
-                Ok(Some((changed, next))) => {
-                    self.router.guard().learn_users(cluster, changed, next.users.clone());
+            let read = self.next_replica(home, &known, poll).await;
+            // After a failure the copy is confirmed without waiting for a change.
+            poll = if read.is_ok() { usual_poll } else { Duration::ZERO };
+            match read {
+                Ok(Read::Changed(changed, next)) => {
+                    guard.learn_users(cluster, changed, next.users.clone());
                     known = next;
                 }
-                Ok(None) => sleep(PAUSE).await,
+                Ok(Read::Unchanged) => {
+                    guard.confirm_users();
+                    sleep(PAUSE).await;
+                }
+                Ok(Read::Torn) => sleep(PAUSE).await,
                 Err(refused) => {
                     tracing::debug!(%home, %refused, "failed to read the users from their home group");
                     sleep(PAUSE_AFTER_FAILURE).await;
@@ -84,19 +104,14 @@ impl Metadata {
         Replica { changed: None, lacks_roles: false, users, roles: BTreeMap::new() }
     }
 
-    /// `None`: nothing has changed, or something changed between two pages.
-    async fn next_replica(
-        &self,
-        home: &GroupName,
-        known: &Replica,
-    ) -> Result<Option<(u64, Replica)>, Refused> {
-        let (poll_ms, lacks_roles) = (POLL.as_millis() as u64, known.lacks_roles);
+    async fn next_replica(&self, home: &GroupName, known: &Replica, poll: Duration) -> Result<Read, Refused> {
+        let (poll_ms, lacks_roles) = (poll.as_millis() as u64, known.lacks_roles);
         let mut request = ReadAccess { known: known.changed, lacks_roles, poll_ms, ..ReadAccess::default() };
-        let mut page =
-            self.read_access(home, request.clone(), Instant::now() + POLL + RESPONSE_GRACE).await?;
+        let deadline = Instant::now() + if poll.is_zero() { CLUSTER_WITHIN } else { poll + RESPONSE_GRACE };
+        let mut page = self.read_access(home, request.clone(), deadline).await?;
         let (changed, is_delta, lacks_roles) = (page.changed, page.is_delta, page.lacks_roles);
         if is_delta && Some(changed) == known.changed {
-            return Ok(None);
+            return Ok(Read::Unchanged);
         }
         let base = if is_delta { known.clone() } else { self.empty_replica() };
         let (mut next, mut have_roles_changed) =
@@ -110,14 +125,14 @@ impl Metadata {
             request.after = page.next;
             page = self.read_access(home, request.clone(), Instant::now() + CLUSTER_WITHIN).await?;
             if (page.changed, page.is_delta, page.lacks_roles) != (changed, is_delta, lacks_roles) {
-                return Ok(None);
+                return Ok(Read::Torn);
             }
         }
         if have_roles_changed {
             next.users = next.users.with_roles(next.roles.values().map(AsRef::as_ref));
         }
         next.users = self.with_device_topics(home, next.users).await?;
-        Ok(Some((changed, next)))
+        Ok(Read::Changed(changed, next))
     }
 
     /// What a newer release has written and this one cannot read allows nothing.

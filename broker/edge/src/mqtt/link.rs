@@ -205,6 +205,20 @@ impl Link {
         self.check_credential().map(|()| is_allowed)
     }
 
+    /// Whether the present rules would let the client make this subscription again.
+    pub fn may_subscribe(&self, filter: &str) -> bool {
+        let (bindings, (_, filter)) = (self.devices.known_bindings(), split_share(filter));
+        let intent = Intent::Subscribe(bindings.topic_of(filter));
+        self.devices.router().guard().allows_subject(self.context(), intent, filter)
+    }
+
+    /// Records in the audit log that the client may no longer receive the messages of this subscription.
+    pub fn note_denied(&self, filter: &str) {
+        let bindings = self.devices.known_bindings();
+        let intent = Intent::Subscribe(bindings.topic_of(filter));
+        drop(self.devices.router().guard().authorize_subject(self.context(), intent, filter));
+    }
+
     /// For each packet of the client.
     pub fn count_unauthenticated(&self) {
         self.devices.router().guard().count_unauthenticated(self.context());
@@ -212,8 +226,9 @@ impl Link {
 
     /// Call it after a check of the rules, which deny a disabled user everything.
     pub(super) fn check_credential(&self) -> Result<(), DeviceError> {
-        if self.devices.router().guard().has_revoked(self.context()) {
-            return Err(DeviceError::Closed(self.open.close(CloseReason::Unauthorized)));
+        let guard = self.devices.router().guard();
+        if guard.has_revoked(self.context()) {
+            return Err(DeviceError::Closed(self.open.close(super::reason_of_revocation(guard))));
         }
         Ok(())
     }

@@ -52,7 +52,7 @@ pub use self::shares::{Receipt, SharedMessage, lease_holder};
 use crate::consume::Consumer;
 use crate::metadata::Metadata;
 use crate::policy::quotas::Quotas;
-use crate::policy::users::Intent;
+use crate::policy::users::{Guard, Intent};
 use crate::produce::Producer;
 use crate::request::{CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused, wrong_response};
 use crate::routing::Router;
@@ -220,6 +220,11 @@ pub fn below_level(group: &GroupName) -> Refused {
         features::DEVICE_SESSIONS
     );
     Refused::new(Code::PreconditionFailed, why)
+}
+
+/// A device should try another node if this one merely cannot tell whether its credential is valid.
+fn reason_of_revocation(guard: &Guard) -> CloseReason {
+    if guard.refuses_as_stale() { CloseReason::HomeUnreachable } else { CloseReason::Unauthorized }
 }
 
 fn wrong_reply() -> Refused {

@@ -67,10 +67,10 @@ impl Devices {
     pub(super) async fn watch_users(self) {
         let guard = self.router().guard();
         let changes = guard.at_each_change(|| {
-            self.close_all(CloseReason::Unauthorized, |context| guard.has_revoked(context))
+            self.close_all(super::reason_of_revocation(guard), |context| guard.has_revoked(context))
         });
         let expiries = async {
-            while guard.issuer().is_some() && !guard.lets_everybody_in() {
+            while guard.issuers().is_some() && !guard.lets_everybody_in() {
                 sleep(EXPIRY_INTERVAL).await;
                 self.close_all(CloseReason::Unauthorized, |context| {
                     context.asker.as_ref().is_some_and(Asker::has_expired)

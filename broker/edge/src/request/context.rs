@@ -64,6 +64,8 @@ pub struct Asker {
     pub groups: Option<Arc<[String]>>,
     /// When its token expires, in Unix seconds. Only the node that took the request knows and enforces it.
     pub expires_s: Option<u64>,
+    /// Likewise, the fingerprint of the issuer's key that has signed its token.
+    pub signed_by: Option<u64>,
 }
 
 /// The clock by which tokens expire. It is the system's, like that of their issuers.
@@ -73,11 +75,11 @@ pub fn now_s() -> u64 {
 
 impl Asker {
     pub fn new(user: Arc<str>, users_at: u64) -> Self {
-        Self { user, users_at, groups: None, expires_s: None }
+        Self { user, users_at, groups: None, expires_s: None, signed_by: None }
     }
 
-    pub(crate) fn of_token(Identity { name, groups, expires_s }: Identity, users_at: u64) -> Self {
-        Self { user: name, users_at, groups: Some(groups), expires_s: Some(expires_s) }
+    pub(crate) fn of_token(Identity { name, groups, expires_s, signed_by }: Identity, users_at: u64) -> Self {
+        Self { user: name, users_at, groups: Some(groups), expires_s: Some(expires_s), signed_by }
     }
 
     pub fn principal(&self) -> Principal<'_> {

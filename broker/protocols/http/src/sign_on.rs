@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use http::HeaderValue;
 use ledgermq_edge::policy::users::guard::external::refusal;
 use ledgermq_edge::request::{Code, Refused};
-use ledgermq_oidc::Issuer;
+use ledgermq_oidc::{Issuer, Issuers};
 use tokio::time::Instant;
 
 use crate::client::unauthenticated;
@@ -25,11 +25,11 @@ const COOKIE_BYTES_MAX: usize = 4_000;
 impl Web {
     /// The URL of the console that the issuer knows, with a trailing slash. `None` without single sign-on.
     pub fn sign_on_url(&self) -> Option<String> {
-        Some(self.edge().guard().issuer()?.console_url()?.into())
+        Some(self.edge().guard().issuers()?.of_console()?.console_url()?.into())
     }
 
     fn issuer(&self) -> Result<&Arc<Issuer>, Problem> {
-        let issuer = self.edge().guard().issuer().filter(|issuer| issuer.console_url().is_some());
+        let issuer = self.edge().guard().issuers().and_then(Issuers::of_console);
         issuer.ok_or_else(|| {
             Problem::of(Code::NotFound, "single sign-on is off, because oidc.client_id is not set")
         })

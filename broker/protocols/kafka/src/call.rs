@@ -1,6 +1,7 @@
 //! What a handler knows about its request and its client.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use ledgermq_admin::AdminService;
@@ -37,6 +38,8 @@ pub(crate) struct ConnectionState {
     pub last_transaction: LastTransaction,
     pub added_partitions: AddedPartitions,
     pub signature: Signature,
+    /// The commits from outside their groups.
+    pub outside_commits: AtomicU32,
 }
 
 impl ConnectionState {
@@ -47,6 +50,7 @@ impl ConnectionState {
             last_transaction: LastTransaction::default(),
             added_partitions: AddedPartitions::default(),
             signature: Signature::default(),
+            outside_commits: AtomicU32::new(0),
         }
     }
 }

@@ -102,9 +102,12 @@ impl Sasl {
     pub async fn admit(&mut self, call: &Call, api: ApiKey) -> Result<bool, Closed> {
         if call.edge().guard().has_revoked(&call.context) {
             let why = match &call.context.asker {
+                _ if call.edge().guard().refuses_as_stale() => {
+                    "this node's copy of the users and roles is stale"
+                }
                 Some(asker) if asker.has_expired() => "its token has expired",
                 Some(asker) if asker.principal().is_external() => {
-                    "its principal is blocked, or has no role any more"
+                    "its principal is blocked or has no role any more, or the key of its token is withdrawn"
                 }
                 _ => "its user was disabled or deleted, or has a new password",
             };
@@ -136,7 +139,7 @@ impl Sasl {
     pub fn handshake(&mut self, call: &Call, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
         let guard = call.edge().guard();
         let offered =
-            &MECHANISMS[..if guard.is_on() { 3 + usize::from(guard.issuer().is_some()) } else { 1 }];
+            &MECHANISMS[..if guard.is_on() { 3 + usize::from(guard.issuers().is_some()) } else { 1 }];
         let error_code = match (&self.stage, offered.iter().find(|(name, _)| *name == request.mechanism)) {
             (Stage::Initial, Some((_, mechanism))) => {
                 (self.stage, self.has_bare_tokens) = (Stage::Chosen(*mechanism), call.version == 0);

@@ -15,6 +15,8 @@ pub struct Counters {
     /// Rejected, without a way to tell the publisher.
     pub messages_dropped: AtomicU64,
     pub messages_out: AtomicU64,
+    /// Skipped, because their subscriber may not receive them.
+    pub messages_denied: AtomicU64,
     /// Larger than the Maximum Packet Size of their subscriber.
     pub messages_too_large: AtomicU64,
     /// Written by another protocol, and not representable in MQTT.

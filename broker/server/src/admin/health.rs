@@ -8,7 +8,10 @@ use ledgermq_admin::node::{PeerHealth, PeerReply};
 use ledgermq_common::clock::Clock as _;
 use ledgermq_common::{GroupId, GroupName, features};
 use ledgermq_proto::admin::admin_client::AdminClient;
-use ledgermq_proto::admin::{CheckHealthRequest, ClientPage, Finding, ListClientsRequest, Severity};
+use ledgermq_proto::admin::{
+    AccessPropagation, CheckHealthRequest, ClientPage, Finding, ListClientsRequest, Severity,
+    ShowAccessPropagationRequest,
+};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -163,6 +166,12 @@ pub async fn clients_of_peers(
         async move { Ok(peer.list_clients(request).await?.into_inner()) }
     })
     .await
+}
+
+pub async fn access_of_peers(node: &Node, changed: u64) -> Vec<(u64, PeerReply<AccessPropagation>)> {
+    let request = ShowAccessPropagationRequest { changed, only_by_this_node: true };
+    ask_peers(node, |mut peer| async move { Ok(peer.show_access_propagation(request).await?.into_inner()) })
+        .await
 }
 
 async fn ask_peers<T, F: Future<Output = Result<T, Status>>>(

@@ -79,6 +79,10 @@ impl node::Node for LocalNode {
         health::clients_of_peers(&self.node, request).await
     }
 
+    async fn peer_access(&self, changed: u64) -> Vec<(u64, PeerReply<wire::AccessPropagation>)> {
+        health::access_of_peers(&self.node, changed).await
+    }
+
     async fn cluster_status(&self) -> wire::ClusterStatusResponse {
         status::cluster(&self.node).await
     }

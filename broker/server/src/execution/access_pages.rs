@@ -29,6 +29,11 @@ pub async fn read(hosted: &HostedGroup, asked: &wire::ReadAccess) -> Result<wire
             return Ok(page(hosted, asked, known));
         }
     }
+    // The caller takes this response as a confirmation of its copy, which a deposed leader cannot give.
+    barrier(hosted).await?;
+    if known != Some(hosted.state.access_changed()) {
+        return Ok(page(hosted, asked, known));
+    }
     let (changed, lacks_roles) = (asked.known.unwrap_or_default(), asked.lacks_roles);
     Ok(wire::AccessPage { changed, lacks_roles, is_delta: true, ..wire::AccessPage::default() })
 }

@@ -54,10 +54,10 @@ fn check_effect(hosted: &HostedGroup, guard: &Guard, name: &str, change: &RoleCh
         _ => {}
     }
     let (Some(cluster), (_, users)) = (guard.cluster_name(), hosted.state.users()) else { return Ok(()) };
-    let had_administrator = has_administrator(&users, &roles, &cluster);
+    let had_administrator = has_administrator(guard, &users, &roles, &cluster);
     roles.retain(|role| role.name != name);
     roles.extend(after.map(Arc::new));
-    if had_administrator && !has_administrator(&users, &roles, &cluster) {
+    if had_administrator && !has_administrator(guard, &users, &roles, &cluster) {
         let why =
             "no local user could administer the cluster after this change; create another super user first";
         return Err(Refused::new(Code::PreconditionFailed, why));

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ledgermq_access::effect::{dropped_deny, may_administer};
+use ledgermq_access::effect::{can_authenticate, dropped_deny, may_administer};
 use ledgermq_access::{
     Change, Illegal, PolicyKind, Resource, ResourceKind, Role, Rule, User, UserKind, UserStatus,
 };
@@ -112,7 +112,7 @@ fn check_effect(hosted: &HostedGroup, guard: &Guard, name: &str, change: &Change
         check_denies(&format!("user {name}"), before.rules(*policy), rules, remedy)?;
     }
     let (Some(cluster), roles) = (guard.cluster_name(), hosted.state.roles()) else { return Ok(()) };
-    let administers = |users: &[Arc<User>]| has_administrator(users, &roles, &cluster);
+    let administers = |users: &[Arc<User>]| has_administrator(guard, users, &roles, &cluster);
     let others = || Vec::from_iter(hosted.state.users().1.into_iter().filter(|user| user.name != name));
     if administers(&[before]) && !administers(after.map(Arc::new).as_slice()) && !administers(&others()) {
         let why = format!(
@@ -139,8 +139,15 @@ pub(super) fn check_denies(
 }
 
 /// External principals do not count: their issuer may be down.
-pub(super) fn has_administrator(users: &[Arc<User>], roles: &[Arc<Role>], cluster: &str) -> bool {
-    users.iter().any(|user| may_administer(user, roles.iter().map(Arc::as_ref), cluster))
+pub(super) fn has_administrator(
+    guard: &Guard,
+    users: &[Arc<User>],
+    roles: &[Arc<Role>],
+    cluster: &str,
+) -> bool {
+    users.iter().any(|user| {
+        may_administer(user, roles.iter().map(Arc::as_ref), cluster) && can_authenticate(user, guard.keys())
+    })
 }
 
 /// A replica of an older release could not read a command that names a transactional id or an area.

@@ -99,6 +99,7 @@ pub fn expose(node: &Arc<Node>) -> String {
     node.peer_tls().expose(&mut out);
     out.optional(metrics::ledgermq_client_certificate_expires_seconds, node.certificate().expires_s());
     out.value(metrics::ledgermq_access_refused_total, node.refused_for_access());
+    ledgermq_monitoring::trust::expose(&node.trust_statuses(), &mut out);
     out.value(metrics::ledgermq_open_to_everybody, u8::from(node.open_to_everybody().is_some()));
     out.value(metrics::ledgermq_long_polls, node.long_polls());
     out.into_text()

@@ -13,6 +13,7 @@ pub fn expose(counters: &Counters, out: &mut Exposition) {
         (metrics::ledgermq_mqtt_messages_in_total, &counters.messages_in),
         (metrics::ledgermq_mqtt_messages_rejected_total, &counters.messages_rejected),
         (metrics::ledgermq_mqtt_messages_out_total, &counters.messages_out),
+        (metrics::ledgermq_mqtt_messages_denied_total, &counters.messages_denied),
         (metrics::ledgermq_mqtt_messages_too_large_total, &counters.messages_too_large),
         (metrics::ledgermq_mqtt_messages_undeliverable_total, &counters.messages_undeliverable),
         (metrics::ledgermq_mqtt_offsets_skipped_total, &counters.offsets_skipped),

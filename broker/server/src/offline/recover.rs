@@ -26,6 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ledgermq_common::clock::{Clock as _, SystemClock, UnixMillis};
 use ledgermq_common::{FeatureLevel, LogIndex, NodeId, Term, features};
+use ledgermq_edge::request::topology::home_of;
 use ledgermq_peers::PeerTls;
 use ledgermq_proto::admin::Replica;
 use ledgermq_raft_store::EntryId;
@@ -40,7 +41,7 @@ use rustix::fs::FlockOperation;
 use super::probe::{Probed, last_entry, probe};
 use super::replay::Contents;
 use super::{OfflineError, Source, SourceLog, log_directory};
-use crate::config::{BrokerConfig, GROUP_MEMBERS_MAX};
+use crate::config::{AccessMode, BrokerConfig, GROUP_MEMBERS_MAX};
 use crate::execution::roster;
 use crate::process::{ClusterMap, MapKeeper, StartError};
 
@@ -73,6 +74,8 @@ pub struct Survivor {
     pub warnings: Vec<String>,
     /// False if this replica can lead by itself already.
     pub needs_recovery: bool,
+    /// It stores the users and roles, and this node checks access.
+    pub has_users: bool,
     identity: Identity,
     segment_bytes: u64,
     term_seen: Term,
@@ -204,6 +207,8 @@ impl Survivor {
             peers: Vec::new(),
             warnings: Vec::new(),
             needs_recovery: !is_alone || is_repeat || !chosen.is_empty(),
+            has_users: config.access.mode != AccessMode::Disabled
+                && home_of(&map.view).is_some_and(|home| home.id == id),
             founding,
             feature_level,
             identity: replica.identity,

@@ -19,7 +19,9 @@ use crate::execution::FirstAdministrator;
 const FIRST_ADMINISTRATOR: &str = "LEDGERMQ_FIRST_ADMINISTRATOR";
 
 pub fn guard(config: &BrokerConfig) -> Result<Guard, InvalidValue> {
-    let guard = load_guard(config.access.mode, &config.access.key_file, &config.oidc);
+    let access = &config.access;
+    let guard =
+        load_guard(access.mode, &access.key_file, access.staleness(), (&config.oidc, &config.oidc_issuers));
     guard.map_err(|(key, value, reason)| refused(key, &value, reason))
 }
 
@@ -28,18 +30,29 @@ pub fn schemas(config: &BrokerConfig) -> Result<Schemas, InvalidValue> {
 }
 
 pub fn admission(config: &BrokerConfig, guard: &Arc<Guard>) -> Result<Arc<Admission>, AdmissionError> {
-    let guard = Arc::clone(guard);
-    Admission::load(&config.client_certificates, &config.proxy_protocol, move |from, certificate, why| {
-        guard.note_closed_connection(from, certificate, why);
-    })
+    let (guard, refuses_stale) = (Arc::clone(guard), config.access.refuse_stale_trust);
+    Admission::load(
+        &config.client_certificates,
+        &config.proxy_protocol,
+        refuses_stale,
+        move |from, certificate, why| {
+            guard.note_closed_connection(from, certificate, why);
+        },
+    )
 }
 
 /// Opens the key and certificate files as a start would, and writes nothing. Returns warnings.
 pub fn check_files(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
     let guard = Arc::new(guard(config)?);
     schemas(config)?;
-    let mut warnings = admission(config, &guard)?.warnings();
-    warnings.extend(check_oidc(&guard, &config.oidc, config.tls.mode == TlsModeSetting::Enforcing));
+    let admission = admission(config, &guard)?;
+    admission.compare_lists_with(&config.storage.data_dir)?;
+    let mut warnings = admission.warnings();
+    warnings.extend(check_oidc(
+        &guard,
+        (&config.oidc, &config.oidc_issuers),
+        config.tls.mode == TlsModeSetting::Enforcing,
+    ));
     if !config.oidc.client_id.is_empty() && config.oidc.client_id == config.oidc.audience {
         warnings.push(
             "oidc.audience equals oidc.client_id, so the console's ID tokens count as access tokens"

@@ -232,6 +232,7 @@ impl Broker {
         let front_config = front_config(&config)?;
         let archive = archive::Archive::open(&config.archive)?.map(Arc::new);
         let data_dir = DataDir::claim(&config.storage.data_dir, &config.cluster.name, config.node_id())?;
+        admission.keep_lists_in(data_dir.root())?;
         let data_dir = Arc::new(data_dir);
         restore::refuse_unfinished(&data_dir)?;
         groups::refuse_newer(&config, &data_dir)?;

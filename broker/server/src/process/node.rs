@@ -226,6 +226,11 @@ impl Node {
         health
     }
 
+    /// The state of the users, the issuers' keys and the revocation lists on this node.
+    pub fn trust_statuses(&self) -> Vec<ledgermq_monitoring::trust::TrustStatus> {
+        [self.executor.guard().trust_statuses(), self.admission.trust_statuses()].concat()
+    }
+
     /// The certificate of the client ports.
     pub fn certificate(&self) -> &ServedCertificate {
         &self.certificate

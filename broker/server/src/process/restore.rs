@@ -15,6 +15,7 @@
 //! Every check comes before the first write, so a rejected restore leaves the data directory as it was. Only series
 //! are verified while they are written, so that a bucket is downloaded once.
 
+mod access_changes;
 mod check;
 mod import;
 mod stamps;
@@ -34,6 +35,7 @@ use ledgermq_common::{GroupId, NodeId};
 use ledgermq_peers::{Connect as _, PeerTls};
 use ledgermq_proto::admin::{NodeAddresses, Roster};
 
+pub use self::access_changes::{AccessChange, LaterAccessChanges};
 pub use self::check::{Gap, check};
 pub use self::target::{Span, Target, check_objects, open, span};
 use super::StartError;
@@ -78,6 +80,8 @@ pub struct Restored {
     pub cut_at: Option<UnixMillis>,
     /// The group was added after the target.
     pub is_standby: bool,
+    /// For the home group, if it is restored on this node.
+    pub access_changes: Option<LaterAccessChanges>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -145,15 +149,22 @@ pub async fn restore(
         _ => {}
     }
     // No log is finished before all are copied, because a finished one cannot be continued.
-    let mut copies = BTreeMap::new();
+    let (mut copies, mut later_access) = (BTreeMap::new(), BTreeMap::new());
+    let home = groups.iter().map(|(entry, _)| entry.id).min();
     for (entry, saved) in &here {
         let directory = unfinished.join(entry.id.to_string());
         let copy = import::Copy::begin(config, &data_dir, saved, &directory, limit, target).await;
         let error = match copy {
-            Ok(copy) => {
-                let accepted = accept(&copy.gap());
+            Ok(mut copy) => {
+                let accepted = accept(&copy.gap()).map_err(RestoreError::from).and_then(|()| {
+                    if Some(entry.id) == home {
+                        later_access
+                            .insert(entry.id, copy.later_access_changes(target.keeps_access_changes)?);
+                    }
+                    Ok(())
+                });
                 copies.insert(entry.id, copy);
-                accepted.err().map(RestoreError::from)
+                accepted.err()
             }
             Err(error) => Some(error),
         };
@@ -176,7 +187,16 @@ pub async fn restore(
             File::create(directory.join(NOT_REPLICATED))?.sync_all()?;
             File::open(&directory)?.sync_all()?;
         }
-        restored.push(Restored { group: entry.name.clone(), node, end, gap, cut_at, is_standby });
+        let access_changes = later_access.remove(&entry.id);
+        restored.push(Restored {
+            group: entry.name.clone(),
+            node,
+            end,
+            gap,
+            cut_at,
+            is_standby,
+            access_changes,
+        });
     }
     groups.retain(|(entry, _)| !standby.contains(&entry.id));
     activate_added_groups(&maps, &groups);

@@ -444,6 +444,16 @@ groups:
           description: "The node keeps using the previous credentials, but would fail to restart. Its log reports the invalid file and the reason."
           runbook: "docs/operate/runbooks.md#ledgermqpeercertificateunusable"
 
+      - alert: LedgerMQTrustStale
+        expr: ledgermq_trust_stale == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has a stale source of trust: {{ $labels.source }} {{ $labels.name }}"
+          description: "A revocation may not have reached this node. Its /readyz and `ledgermq doctor` say why. With access.refuse_stale_trust it may also refuse clients."
+          runbook: "docs/operate/runbooks.md#ledgermqtruststale"
+
       - alert: LedgerMQNodesRefused
         expr: rate(ledgermq_peer_handshakes_failed_total[5m]) > 0
         for: 10m

@@ -70,6 +70,7 @@ pub async fn run(
                 Feature::Archive,
                 Feature::FourThreads,
                 Feature::Roles,
+                Feature::StrictTrust,
                 Feature::SizeLimit,
                 Feature::SmallDisks,
             ]
@@ -127,6 +128,10 @@ fn start(
     if features.contains(&Feature::RemoveGroup) {
         // The groups of late readers are deleted, and an HTTP consumer cannot say that it leaves.
         plan.broker_settings.push("topics.subscription_lapse_ms=15000".to_owned());
+    }
+    if features.contains(&Feature::StrictTrust) {
+        plan.broker_settings
+            .extend(["access.refuse_stale_trust=true", "access.users_max_age_s=3"].map(str::to_owned));
     }
     if features.contains(&Feature::Zones) {
         plan.use_zones();

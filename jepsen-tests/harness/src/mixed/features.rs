@@ -106,6 +106,8 @@ pub enum Feature {
     Tokens,
     /// The SDK's clients have certificates.
     Certificates,
+    /// A node refuses its clients after three seconds without the home group.
+    StrictTrust,
     /// An existing topic is created again.
     CreateAgain,
     /// A topic has fewer write queues, or a read-only broker group, for a while.
@@ -194,6 +196,7 @@ impl Feature {
             Tokens => &[Grpc, Kafka, Mqtt, Http],
             Compression => &[Remoting, Kafka],
             Fifo | Delays | Transactions | Nacks | Reset | Skip => &[Grpc, Http],
+            StrictTrust => &[Roles, Tokens, Certificates],
             Recalls => &[Delays],
             KafkaTransactions | KafkaGroups | KafkaAdmin => &[Kafka],
             Keys | Retries | LateRequests => &[Grpc, Remoting, Kafka, Http],

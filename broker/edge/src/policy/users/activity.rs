@@ -28,6 +28,8 @@ pub enum Class {
     FailedSignIn,
     Denial,
     Inspection,
+    /// One that a client makes in passing.
+    Change,
 }
 
 impl Class {
@@ -37,6 +39,7 @@ impl Class {
             Self::FailedSignIn => (Kind::SignIn, Some(Outcome::Failure)),
             Self::Denial => (Kind::Denial, Some(Outcome::Failure)),
             Self::Inspection => (Kind::Inspection, None),
+            Self::Change => (Kind::Change, Some(Outcome::Success)),
         };
         Event { outcome, ..Event::new(kind, AuditEvent::new(action, resource, parameters)) }
     }

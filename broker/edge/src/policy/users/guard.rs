@@ -11,6 +11,7 @@
 
 mod device_topics;
 pub mod external;
+pub mod freshness;
 mod rejections;
 mod revocation;
 mod scram;
@@ -22,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ledgermq_access::{AUDIT_TOPIC, Credential, Judgement, Keys, Need, Presented, ResourceKind, User, Users};
 use ledgermq_common::names::excerpt;
-use ledgermq_oidc::Issuer;
+use ledgermq_oidc::Issuers;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -45,7 +46,8 @@ const NAMED_MAX: usize = 8;
 pub struct Guard {
     mode: AccessMode,
     keys: Keys,
-    issuer: Option<Arc<Issuer>>,
+    issuers: Issuers,
+    freshness: freshness::Freshness,
     known: watch::Sender<Option<Arc<Known>>>,
     rejections: rejections::Rejections,
     activity: Activity,
@@ -126,6 +128,7 @@ impl Guard {
         }
         let before = self.known.borrow().clone();
         let valid_from = before.map(|before| before.valid_from_after(changed, &users)).unwrap_or_default();
+        self.note_change_of_users();
         self.known.send_replace(Some(Arc::new(Known {
             changed,
             cluster: cluster.to_owned(),
@@ -150,13 +153,14 @@ impl Guard {
                 (key_mismatch(users), 2 * users.sealed_by_others().count() > users.count_enabled())
             }
         };
-        // Local users work without the issuer.
-        let warnings = Vec::from_iter(self.issuer().and_then(|issuer| issuer.warning()));
-        if is_severe && !self.lets_everybody_in() {
-            Health { reasons: Vec::from_iter(problem), warnings }
-        } else {
-            Health { reasons: Vec::new(), warnings: problem.into_iter().chain(warnings).collect() }
+        let mut health = Health::default();
+        for (problem, is_severe) in [(problem, is_severe), (self.staleness(), self.refuses_as_stale())] {
+            let is_reason = is_severe && !self.lets_everybody_in();
+            if is_reason { &mut health.reasons } else { &mut health.warnings }.extend(problem);
         }
+        // Local users work without an issuer.
+        health.warnings.extend(self.issuers.warnings());
+        health
     }
 
     /// Whether this node has heard of that change of users by then.
@@ -298,6 +302,7 @@ impl Guard {
             return self.deny(context, ("request", ""), format!("user {} is {state}", excerpt(user)));
         }
         for (intent, required) in needs {
+            self.check_fresh(&required)?;
             let need = known.with_cluster_name(required);
             let hint = match known.users.judge(asker.principal(), &need, from) {
                 _ if intent == Intent::Produce(AUDIT_TOPIC) => ", which is read-only",
@@ -357,6 +362,7 @@ impl Guard {
         !known.is_outdated(asker)
             && needs.all(|need| {
                 known.users.judge(asker.principal(), &known.with_cluster_name(need), from).allows()
+                    && self.check_fresh(&need).is_ok()
             })
     }
 

@@ -1,5 +1,6 @@
 //! The requests that read messages without consuming them, for the audit log.
 
+use ledgermq_access::AUDIT_TOPIC;
 use ledgermq_common::audit::{Value, fields, json};
 use ledgermq_common::names::{dead_letter_topic, excerpt};
 use ledgermq_proto::admin::group_operation::Operation;
@@ -66,6 +67,12 @@ fn described(request: &GroupRequest) -> Option<(&'static str, String, Named)> {
         Operation::ScanBodies(of) => {
             let field = (!of.field.is_empty()).then(|| ("field", of.field.clone()));
             ("search messages", of.topic.clone(), field)
+        }
+        Operation::ListAuditEvents(of) if !of.newest_first => {
+            ("export audit log", AUDIT_TOPIC.to_owned(), None)
+        }
+        Operation::ListAuditEvents(_) | Operation::ListAudit(_) => {
+            ("list audit log", AUDIT_TOPIC.to_owned(), None)
         }
         Operation::ReadTail(of) => ("tail messages", of.topic.clone(), None),
         Operation::ListNewestMessages(of) => ("list newest messages", of.topic.clone(), None),

@@ -23,11 +23,11 @@
 //! |---|---|
 //! | a user or role changes | the long poll of each node returns that one, and the node applies it |
 //! | a forwarded request was admitted by a newer copy than the leader's | the leader waits for that copy |
-//! | the home has no leader | the last copy stays in force |
+//! | the home has no leader, or is unreachable | the last copy stays in force until it is stale; then the node warns or refuses |
 //! | a node has just started and has no copy | requests are held, as in an election |
 //! | a user loses the permission for a long poll in flight | the poll ends with UNAUTHORIZED |
 //! | a user is disabled or deleted, or gets another password | its connections and streams end |
-//! | a token expires, or an external principal loses its last role | the same |
+//! | a token expires or loses its key, or an external principal loses its last role | the same |
 
 pub(crate) mod activity;
 pub(crate) mod deny_rules;

@@ -2,11 +2,13 @@
 
 use ledgermq_access::Keys;
 use ledgermq_common::config::text::decode;
-use ledgermq_oidc::{Issuer, OidcSection};
+use ledgermq_oidc::{IssuerEntry, Issuers, OidcSection};
+use ledgermq_peers::InvalidSetting;
 use ledgermq_peers::files::{self, FileError};
 use serde::{Deserialize, Serialize};
 
 use super::Guard;
+pub use super::guard::freshness::{StalenessPolicy, USERS_MAX_AGE_S_DEFAULT};
 
 /// Whether users are asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -23,21 +25,45 @@ pub enum AccessMode {
 /// The key of a setting, its value, and what is wrong with the file that it names.
 pub type UnusableFile = (&'static str, String, String);
 
-/// Opens the files of `[access]` and `[oidc]`.
-pub fn load_guard(mode: AccessMode, key_file: &str, oidc: &OidcSection) -> Result<Guard, UnusableFile> {
-    let keys = read_keys(key_file).map_err(|reason| ("access.key_file", key_file.to_owned(), reason))?;
-    Ok(Guard::new(mode, keys).with_issuer(Issuer::load(oidc)?))
+impl StalenessPolicy {
+    pub fn validate(self) -> Result<(), InvalidSetting> {
+        let (key, value) = ("access.users_max_age_s", self.users_max_age_s);
+        match value {
+            3..=86_400 => Ok(()),
+            _ => Err(InvalidSetting { key, value: value.to_string(), reason: "must be between 3 and 86400" }),
+        }
+    }
 }
 
-/// For `config check`. It asks the issuer, and finds only warnings: a node must start while the issuer is down.
-pub fn check_oidc(guard: &Guard, oidc: &OidcSection, enforces_tls: bool) -> Vec<String> {
-    let Some(issuer) = guard.issuer() else {
-        let unused = "oidc.issuer has no effect, because access.mode is disabled";
-        return Vec::from_iter((!oidc.issuer.is_empty()).then(|| unused.to_owned()));
+/// Opens the files of `[access]`, `[oidc]` and `[[oidc_issuers]]`.
+pub fn load_guard(
+    mode: AccessMode,
+    key_file: &str,
+    staleness: StalenessPolicy,
+    (oidc, further): (&OidcSection, &[IssuerEntry]),
+) -> Result<Guard, UnusableFile> {
+    let keys = read_keys(key_file).map_err(|reason| ("access.key_file", key_file.to_owned(), reason))?;
+    let issuers = Issuers::load(oidc, further, staleness.refuses)?;
+    Ok(Guard::new(mode, keys).with_staleness(staleness).with_issuers(issuers))
+}
+
+/// For `config check`. It asks the issuers, and finds only warnings: a node must start while one is down.
+pub fn check_oidc(
+    guard: &Guard,
+    (oidc, further): (&OidcSection, &[IssuerEntry]),
+    enforces_tls: bool,
+) -> Vec<String> {
+    let key = match oidc.issuer.is_empty() {
+        true if further.is_empty() => return Vec::new(),
+        true => "oidc_issuers",
+        false => "oidc.issuer",
+    };
+    let Some(issuers) = guard.issuers() else {
+        return vec![format!("{key} has no effect, because access.mode is disabled")];
     };
     let plaintext =
-        "oidc.issuer is set and tls.mode is not enforcing, so clients can send their tokens in plaintext";
-    issuer.check().into_iter().chain((!enforces_tls).then(|| plaintext.to_owned())).collect()
+        format!("{key} is set and tls.mode is not enforcing, so clients can send their tokens in plaintext");
+    issuers.check().into_iter().chain((!enforces_tls).then_some(plaintext)).collect()
 }
 
 /// The keys in a file; none where no file is named. An error says what to do.

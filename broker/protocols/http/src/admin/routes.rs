@@ -115,6 +115,7 @@ routes! {
         "Deletes ACL rules of a role. Without `resources`, all are deleted.";
     POST "/v1/roles/{role}/grant" change_role as grant_role in grant: "Adds members to a role.";
     POST "/v1/roles/{role}/revoke" change_role as revoke_role in revoke: "Removes members from a role.";
+    GET "/v1/access/propagation" show_access_propagation;
     GET "/v1/audit" list_audit;
     GET "/v1/audit/events" list_audit_events;
     GET "/v1/permissions" show_permissions;

@@ -203,7 +203,7 @@ impl Connection {
         {
             (REQUEST_BYTES_MAX, Instant::now() + IDLE_TIME)
         } else if Instant::now() < self.authenticate_by {
-            let may_send_token = guard.issuer().is_some();
+            let may_send_token = guard.issuers().is_some();
             (
                 if may_send_token { TOKEN_REQUEST_BYTES_MAX } else { ANONYMOUS_REQUEST_BYTES_MAX },
                 self.authenticate_by,

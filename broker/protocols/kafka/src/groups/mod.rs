@@ -12,7 +12,7 @@ mod offsets;
 use ledgermq_common::ConsumerGroupName;
 use ledgermq_edge::kafka::partition_groups::{Request, Response};
 use ledgermq_edge::policy::users::Intent;
-use ledgermq_edge::request::{Code, Refused};
+use ledgermq_edge::request::{CallContext, Code, Refused};
 use ledgermq_kafka::{Coordinator, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse};
 use ledgermq_proto::admin::GroupRefusal;
 
@@ -113,7 +113,16 @@ async fn change(
     group: &ConsumerGroupName,
     request: Request,
 ) -> Result<Vec<ErrorCode>, ErrorCode> {
-    match ask(call, group.as_str(), request).await? {
+    change_as(call, &call.context, group, request).await
+}
+
+async fn change_as(
+    call: &Call,
+    context: &CallContext,
+    group: &ConsumerGroupName,
+    request: Request,
+) -> Result<Vec<ErrorCode>, ErrorCode> {
+    match checked(call.edge().kafka().partition_group_call(context, group.as_str(), request).await)? {
         Response::Done(done) => Ok(done.items.into_iter().map(error_of_number).collect()),
         _ => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
     }

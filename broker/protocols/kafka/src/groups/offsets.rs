@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ledgermq_common::GroupName;
+use ledgermq_common::audit::json;
 use ledgermq_edge::kafka::partition_groups::{OFFSET_METADATA_BYTES_MAX, Request, Response, next_request_id};
 use ledgermq_edge::metadata::catalog::PartitionedTopic;
 use ledgermq_edge::policy::users::Intent;
@@ -19,11 +21,13 @@ use ledgermq_proto::admin::PartitionOffset;
 use ledgermq_proto::admin::partition_group_member::TopicPartitions;
 use ledgermq_proto::admin::partition_group_operation::{Commit, FetchOffsets, Member};
 
-use super::{change, group_for, inspect};
+use super::{change, change_as, group_for, inspect};
 use crate::partitions::{NO_ID, fill_name, is_unknown_id};
-use crate::{Call, histories, names};
+use crate::{Call, admin, histories, names};
 
 const TOPIC_IDS_SINCE_VERSION: i16 = 10;
+/// Of the commits that one connection makes from outside their groups, the audit log has the offsets of so many.
+const DETAILED_COMMITS_MAX: u32 = 5;
 
 /// The topics of a request, each with its partitions or the error of all its partitions.
 pub(super) struct Topics(BTreeMap<String, Result<Arc<PartitionedTopic>, ErrorCode>>);
@@ -86,12 +90,24 @@ pub(crate) async fn offset_commit(call: &Call, mut request: OffsetCommitRequest)
 
 /// Returns a code for each partition of the request, in its order.
 async fn commit(call: &Call, request: &mut OffsetCommitRequest) -> Result<Vec<ErrorCode>, ErrorCode> {
-    let group = group_for(call, &request.group_id, Intent::Participate)?;
+    let is_outsider = request.generation_id_or_member_epoch < 0 && request.member_id.is_empty();
+    // Kafka's tools reset offsets with a commit from outside the group.
+    let guard = call.edge().guard();
+    let may_reset = is_outsider && guard.vouches_for(&call.context, [Intent::UpdateGroup(&request.group_id)]);
+    let group = match may_reset {
+        true => group_for(call, &request.group_id, Intent::UpdateGroup)?,
+        false => group_for(call, &request.group_id, Intent::Participate)?,
+    };
     for topic in &mut request.topics {
         fill_name(call, &mut topic.name, topic.topic_id).await?;
     }
-    let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
-    let topics = Topics::look_up(call, names, Intent::Subscribe).await?;
+    let names = Vec::from_iter(request.topics.iter().map(|topic| topic.name.as_str()));
+    let is_reset =
+        may_reset && !names.iter().any(|name| guard.hides(&call.context, Intent::UpdateTopic(name)));
+    let topics = match is_reset {
+        true => Topics::look_up(call, names, Intent::LookUpTopic).await?,
+        false => Topics::look_up(call, names, Intent::Subscribe).await?,
+    };
     // Of several offsets for one partition, the last one counts.
     let mut offsets = BTreeMap::new();
     let mut check = |name: &str, of: &OffsetCommitRequestPartition, offset| {
@@ -128,8 +144,11 @@ async fn commit(call: &Call, request: &mut OffsetCommitRequest) -> Result<Vec<Er
         offsets: offsets.into_values().collect(),
         request: Some(next_request_id()),
     };
-    let stored =
-        if keys.is_empty() { Ok(Vec::new()) } else { change(call, &group, Request::Commit(commit)).await };
+    let stored = match is_reset {
+        _ if keys.is_empty() => Ok(Vec::new()),
+        true => change_as(call, &call.context.by_this_node(), &group, Request::Commit(commit)).await,
+        false => change(call, &group, Request::Commit(commit)).await,
+    };
     let code = |key: (u32, u32)| match &stored {
         Ok(codes) => {
             let code = keys.binary_search(&key).ok().and_then(|at| codes.get(at));
@@ -137,7 +156,29 @@ async fn commit(call: &Call, request: &mut OffsetCommitRequest) -> Result<Vec<Er
         }
         Err(code) => *code,
     };
-    Ok(checked.into_iter().map(|key| key.map_or_else(|code| code, code)).collect())
+    let codes = Vec::from_iter(checked.into_iter().map(|key| key.map_or_else(|code| code, code)));
+    if is_outsider && codes.contains(&ErrorCode::NONE) {
+        note_outside_commit(call, request, &codes);
+    }
+    Ok(codes)
+}
+
+/// A consumer that assigns its own partitions commits in the same way as a tool that resets offsets, but keeps doing
+/// so. Its later commits are therefore only counted.
+fn note_outside_commit(call: &Call, request: &OffsetCommitRequest, codes: &[ErrorCode]) {
+    let count = |count: u32| (count < DETAILED_COMMITS_MAX).then_some(count + 1);
+    let is_detailed =
+        call.connection.outside_commits.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok();
+    let requested =
+        request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |of| (topic, of)));
+    let offsets = requested
+        .zip(codes)
+        .filter(|(_, code)| **code == ErrorCode::NONE)
+        .map(|((topic, of), _)| format!("{}:{}={}", topic.name, of.partition_index, of.committed_offset));
+    let parameters =
+        json!({ "group": request.group_id, "offsets": is_detailed.then(|| Vec::from_iter(offsets)) });
+    let event = admin::event("OffsetCommit", Intent::UpdateGroup(&request.group_id), parameters);
+    call.edge().guard().note_change(&call.context, event);
 }
 
 pub(crate) async fn offset_fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {

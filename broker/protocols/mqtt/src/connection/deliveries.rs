@@ -29,8 +29,8 @@ const ALIAS_BYTES_MAX: usize = 5;
 pub struct Deliveries {
     /// The topic names of the aliases from 1 on.
     aliases: Vec<String>,
-    /// A job reads a message to send it again, or waits for a quota.
-    is_waiting: bool,
+    /// A job reads a message to send it again, or waits for a quota or a permission.
+    pub is_waiting: bool,
     /// The next message has been charged to the quotas.
     is_paid: bool,
     /// The progress has changed in a way that must be reported.
@@ -99,8 +99,9 @@ impl Connection {
     /// offered again later.
     pub(super) fn offer(&mut self, stored: &StreamMessage, selection: &Selection, source: Source) -> bool {
         match self.link.may_receive(&stored.message.subject, &source) {
-            Ok(true) if !has_expired(stored) => {}
-            Ok(_) => return true,
+            Ok(_) if has_expired(stored) => return true,
+            Ok(true) => self.end_denials(),
+            Ok(false) => return !self.hold_denied(&stored.message.subject),
             Err(error) => {
                 self.fail(error);
                 return false;
@@ -273,7 +274,10 @@ impl Connection {
                 Ok(is_allowed) => is_allowed,
                 Err(error) => return self.fail(error),
             };
-        flight.is_sent = true;
+        if stored.as_ref().is_some_and(|stored| !is_allowed && self.hold_denied(&stored.message.subject)) {
+            return;
+        }
+        self.window.get(packet_id).into_iter().for_each(|flight| flight.is_sent = true);
         let publish = stored.filter(|_| is_allowed).and_then(|stored| {
             let mut selection =
                 Selection { retain: matches!(source, Source::Retained { .. }), ..Selection::default() };

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `requests` | PUBLISH, PUBREL, SUBSCRIBE and UNSUBSCRIBE, executed in the order of arrival |
 //! | `deliveries` | sending a message, its acknowledgements, and sending it again after a reconnect |
+//! | `denials` | messages that the client may not receive |
 //! | `streams`, `retained`, `shares` | the three sources of messages |
 //!
 //! | End | The requests that were read | Will |
@@ -17,6 +18,7 @@
 //! | a request fails in a way that the client cannot be told | are dropped, unacknowledged | published |
 
 mod deliveries;
+mod denials;
 mod requests;
 mod retained;
 mod shares;
@@ -67,6 +69,7 @@ pub struct Connection {
     window: Window,
     requests: requests::Requests,
     deliveries: deliveries::Deliveries,
+    denials: denials::Denials,
     streams: streams::Streams,
     retained: retained::Retained,
     shares: shares::Shares,
@@ -119,6 +122,7 @@ impl Connection {
             subscriptions: state.subscriptions,
             requests: requests::Requests::default(),
             deliveries: deliveries::Deliveries::default(),
+            denials: denials::Denials::default(),
             streams: streams::Streams::new(state.progress.skipped),
             retained,
             shares: shares::Shares::default(),

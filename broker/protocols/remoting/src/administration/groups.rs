@@ -242,7 +242,7 @@ fn default_steps_ms() -> Vec<u64> {
     ConsumerGroupDescription::default().backoff.iter().map(|delay| delay.as_secs() * 1000).collect()
 }
 
-/// GET_SUBSCRIPTIONGROUP_CONFIG (352). As in RocketMQ, it creates an unknown group.
+/// GET_SUBSCRIPTIONGROUP_CONFIG (352). As in RocketMQ, it creates an unknown group, but not for a caller that may only look.
 pub async fn config(
     front: &Front,
     group: &GroupName,
@@ -252,8 +252,14 @@ pub async fn config(
     let name = GroupRequest::read(&request.ext)?.consumer_group;
     let (consumer_group, own) = (consume::consumer_group(&name)?, &context.by_this_node());
     let mut shown = show(front, group, context, &name, false).await?;
+    let may_create = [Intent::Participate(&name), Intent::CreateGroup(&name)]
+        .into_iter()
+        .any(|intent| front.edge().guard().would_allow(context, intent));
     // An older leader does not know the operation.
-    if !shown.exists && front.edge().router().all_know(context, group, features::GROUP_OPTIONS).await? {
+    if !shown.exists
+        && may_create
+        && front.edge().router().all_know(context, group, features::GROUP_OPTIONS).await?
+    {
         operate(front, group, context, Operation::AutoCreateConsumerGroup(name.clone())).await?;
         shown = show(front, group, context, &name, false).await?;
     }
@@ -262,7 +268,7 @@ pub async fn config(
         return Err(Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
     }
     let options = front.edge().consumer().group_options(group, own, &name).await?;
-    if options.get(&name).is_some_and(|of| of.is_deleted) {
+    if may_create && options.get(&name).is_some_and(|of| of.is_deleted) {
         let set = SetGroupOptions { consumer_group, options: GroupOptions::default() };
         front.edge().consumer().set_group_options(group, own, set).await?;
     }

@@ -9,6 +9,9 @@
 
 use std::time::Duration;
 
+use ledgermq_access::Principal;
+use ledgermq_access::subject::SESSIONS;
+use ledgermq_common::audit::{AuditEvent, fields, json};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::devices::{
     FILTERS_PER_REQUEST_MAX, IN_FLIGHT_MAX, Progress, STREAMS_MAX, ScanPosition, Source, Subscription, Will,
@@ -44,9 +47,13 @@ pub async fn connect(
 ) -> Result<Reply, Ended> {
     let mut head = connecting(hosted, guard, context, request)?;
     hosted.devices.nodes.heard(hosted.term(), head.owner);
+    let checks_user = head.checks_user;
+    let may_take = |old: &DeviceSession| {
+        checks_user && !old.admits(context.origin().0) && may_take_session(hosted, guard, context, old)
+    };
     let old = hosted.state.device_session(&head.client_id).filter(|old| {
         let is_retry = old.owner == head.owner && old.number >= head.number;
-        old.is_connected && !is_retry && (!head.checks_user || old.admits(&head.user))
+        old.is_connected && !is_retry && (!checks_user || old.admits(&head.user) || may_take(old))
     });
     if let Some(old) = old {
         head.takes_over = true;
@@ -63,12 +70,20 @@ pub async fn connect(
         let old = hosted.state.device_session(&head.client_id).filter(|old| {
             old.is_will_due(now, head.clean_start) && (old.owner != head.owner || old.number < head.number)
         });
+        let taken = hosted.state.device_session(&head.client_id).filter(|old| may_take(old));
+        head.checks_user = checks_user && taken.is_none();
         head.will_of = old.as_ref().map_or(0, |old| old.epoch);
         let will = Vec::from_iter(old.and_then(|old| publish::will_record(hosted, guard, &old)));
         match propose_encoded(hosted, head.encode(now, &will)).await? {
             DeviceAnswer::Connected { session, replaced } => {
                 if let Some(old) = &replaced {
                     hosted.devices.nodes.notify(old.owner, old.epoch, Notice::TakenOver);
+                }
+                if let Some(old) = taken {
+                    let parameters = json!({ "client_id": old.client_id, "owner": old.user, "resumed": session.is_resumed });
+                    let event =
+                        AuditEvent::new("take over session", &session_resource(&old), fields(parameters));
+                    guard.note_change(context, event);
                 }
                 hosted.devices.add_orphans(replaced);
                 hosted.devices.has_work.notify_one();
@@ -78,6 +93,8 @@ pub async fn connect(
             DeviceAnswer::Fenced => return Ok(Reply::Fenced(true)),
             DeviceAnswer::OfAnotherUser => {
                 let why = format!("client id \"{}\" has a session of another user", excerpt(&head.client_id));
+                let resource = hosted.state.device_session(&head.client_id).map(|old| session_resource(&old));
+                guard.deny(context, ("take over session", &resource.unwrap_or_default()), why.clone())?;
                 return Err(Refused::new(Code::Unauthorized, why).into());
             }
             DeviceAnswer::Full => {
@@ -94,6 +111,17 @@ pub async fn connect(
     }
     Err(Refused::new(Code::HaNotAvailable, "other connections with this client id keep changing the session")
         .into())
+}
+
+/// A deleted user owns no session. Any other changes its owner only by a rule.
+fn may_take_session(hosted: &HostedGroup, guard: &Guard, context: &CallContext, old: &DeviceSession) -> bool {
+    let is_orphan =
+        !Principal::from(old.user.as_str()).is_external() && hosted.state.user(&old.user).is_none();
+    is_orphan || guard.may_take_session(context, &old.user)
+}
+
+fn session_resource(session: &DeviceSession) -> String {
+    format!("Mqtt:{SESSIONS}{}/{}", session.user, session.client_id)
 }
 
 fn connecting(

@@ -25,7 +25,7 @@ use prost::Message as _;
 
 use super::check::{Gap, short_command};
 use super::target::{Cursor, Limit, Target};
-use super::{LogEnd, RestoreError};
+use super::{LaterAccessChanges, LogEnd, RestoreError};
 use crate::config::{BrokerConfig, GroupEntry};
 use crate::execution::roster;
 use crate::offline::backup::entry_to_wire;
@@ -39,6 +39,8 @@ pub(super) struct Copy<'a> {
     import: Import,
     marker: PathBuf,
     seen: Seen<'a>,
+    /// The commands that repeat later changes of users and roles.
+    kept: Vec<Bytes>,
 }
 
 /// What the entries so far amount to.
@@ -53,7 +55,7 @@ struct Seen<'a> {
 }
 
 fn source_of(saved: &GroupBackup, target: Target) -> String {
-    format!("{} {target:?}\n", saved.source_id())
+    format!("{} {:?}\n", saved.source_id(), Target { keeps_access_changes: false, ..target })
 }
 
 /// Deletes what an interrupted restore has left, unless this one can continue it.
@@ -111,7 +113,7 @@ impl<'a> Copy<'a> {
         })?;
         let (cursor, released) = (Cursor::new(saved, limit), PhysicalOffset(0));
         let seen = Seen { saved, cursor, level, initial_level: None, log_start, released };
-        let mut copy = Self { import, marker, seen };
+        let mut copy = Self { import, marker, seen, kept: Vec::new() };
         match copy.fill(limit, is_continued, target).await {
             Ok(()) => Ok(copy),
             Err(error) => {
@@ -182,6 +184,16 @@ impl<'a> Copy<'a> {
         self.seen.cursor.end
     }
 
+    /// For the home group. With `keeps`, the changes become entries of the new group.
+    pub(super) fn later_access_changes(&mut self, keeps: bool) -> Result<LaterAccessChanges, RestoreError> {
+        let LogEnd { index, at } = self.end();
+        let mut later = LaterAccessChanges::read(self.seen.saved, (index, at));
+        if keeps {
+            self.kept = later.keep(self.seen.level, at)?;
+        }
+        Ok(later)
+    }
+
     pub(super) fn gap(&self) -> Option<Gap> {
         let Seen { saved, released, log_start, .. } = self.seen;
         (released < log_start).then(|| Gap { group: saved.name().to_owned(), log_start })
@@ -215,7 +227,7 @@ impl<'a> Copy<'a> {
         let import = self.import.with_founding(Founding { at: SystemClock.now(), members, is_repeat: false });
         let history = recover::begin_history(self.seen.level, at);
         let commands = self.seen.initial_level.into_iter().chain(history).chain(new_roster).chain(release);
-        import.finish(config.advertised_peer(), commands).await
+        import.finish(config.advertised_peer(), commands.chain(self.kept)).await
     }
 }
 

@@ -29,6 +29,8 @@ pub struct Target {
     pub until: Option<UnixMillis>,
     /// Restores each broker group by its own log time, or to the end of its copy.
     pub ignores_cuts: bool,
+    /// Users and roles are restored to the end of the source.
+    pub keeps_access_changes: bool,
 }
 
 #[derive(Default)]
@@ -430,7 +432,7 @@ pub fn span(backup: &Backup) -> Result<Span, RestoreError> {
 }
 
 /// Spares decoding the messages.
-fn is_command(entry: &Entry, name: &str) -> bool {
+pub(super) fn is_command(entry: &Entry, name: &str) -> bool {
     Command::required_level(&entry.payload).is_some_and(|kind| kind.command == name)
 }
 
@@ -484,7 +486,7 @@ mod tests {
             |at_s| (at_s, Command::ReleaseLog(ledgermq_state::ReleaseLog { below: Default::default() }));
         let [mut home, mut other] = [1, 2].map(|id| Series::new(&store, id, 1, Owner::default()));
         let chosen = |until_s: Option<u64>| {
-            let target = Target { until: until_s.map(|at_s| UnixMillis(at_s * 1000)), ignores_cuts: false };
+            let target = Target { until: until_s.map(|at_s| UnixMillis(at_s * 1000)), ..Target::default() };
             Limit::choose(&mut open(&store, target)?, target)
                 .map(|limit| limit.cut.map(|cut| cut.at_ms / 1000))
         };
@@ -515,7 +517,7 @@ mod tests {
         archive(&mut Series::new(&store, 1, 1, Owner::default()), 1, &times_s.map(work)).await;
         let (saved, limit) = (Backup::open(&store).unwrap().groups.remove(0), Limit::default());
         let warns = |until_s: u64| {
-            let target = Target { until: Some(UnixMillis(until_s * 1000)), ignores_cuts: false };
+            let target = Target { until: Some(UnixMillis(until_s * 1000)), ..Target::default() };
             Cursor::new(&saved, &limit).doubt(target).is_some()
         };
         assert_eq!([500, 1_100, 1_400, 1_600].map(warns), [false, true, true, false]);
@@ -545,7 +547,7 @@ mod tests {
         run.finish(vec![1], None).unwrap();
         let choose = |until| {
             let mut backup = Backup::open(&Store::directory(directory.path())).unwrap();
-            let target = Target { until: Some(UnixMillis(until)), ignores_cuts: false };
+            let target = Target { until: Some(UnixMillis(until)), ..Target::default() };
             Limit::choose(&mut backup, target).map(|limit| (limit, backup.groups))
         };
         for (until, expected) in [(9, (None, 1)), (19, (Some(10), 2)), (20, (Some(20), 2)), (45, (None, 1))] {

@@ -45,12 +45,12 @@ impl Guard {
             else {
                 return Ok(());
             };
-            let (user, subject) = (excerpt(&asker.user), excerpt(&subject));
             let resource = format!("Mqtt:{subject}");
+            let (user, subject) = (excerpt(&asker.user), excerpt(&subject));
             self.deny(
                 context,
                 ("produce", &resource),
-                format!("user {user} has no permission: Pub on {resource}"),
+                format!("user {user} has no permission: Pub on Mqtt:{subject}"),
             )
         };
         let check_batch = |batch: &NewBatch| {

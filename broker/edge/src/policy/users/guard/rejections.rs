@@ -1,4 +1,5 @@
-//! What a rejection leaves: a count, a line in the node's log, and an audit event.
+//! What a rejection leaves: a count, a line in the node's log, and an audit event. Sign-ins and changes in passing leave
+//! only the event.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ledgermq_access::principal::{CERTIFICATE, external_name};
-use ledgermq_common::audit::{fields, json};
+use ledgermq_common::audit::{AuditEvent, fields, json};
 use ledgermq_common::audit_log::Event;
 use ledgermq_common::names::excerpt;
 use parking_lot::Mutex;
@@ -80,13 +81,17 @@ impl Guard {
         self.rejections.log(&why, Some(from), AccessMode::Enforcing);
     }
 
+    /// Records a change that a client has made in passing, for which no request waits. `details` tell two apart.
+    pub fn note_change(&self, context: &CallContext, details: AuditEvent) {
+        if self.is_on() {
+            let event =
+                || Class::Change.event(&details.action, &details.resource, details.parameters.clone());
+            self.activity.note(Class::Change, context.origin(), details.clone().encode(), event);
+        }
+    }
+
     /// Rejects a request of a principal, unless the mode allows everything. `attempt` is an action and a resource.
-    pub(super) fn deny(
-        &self,
-        context: &CallContext,
-        attempt: (&str, &str),
-        why: String,
-    ) -> Result<(), Refused> {
+    pub fn deny(&self, context: &CallContext, attempt: (&str, &str), why: String) -> Result<(), Refused> {
         let (user, from) = context.origin();
         self.note_rejection(Class::Denial, (user, from), attempt, None, &why);
         self.rejections.log(&why, from, self.mode);
@@ -104,7 +109,7 @@ impl Guard {
         let parameters =
             || fields(json!({ "method": method, "enforced": self.lets_everybody_in().then_some(false) }));
         let event = || Event { reason: reason.to_owned(), ..class.event(action, resource, parameters()) };
-        self.activity.note(class, origin, (action, method, reason), event);
+        self.activity.note(class, origin, (action, resource, method, reason), event);
     }
 }
 

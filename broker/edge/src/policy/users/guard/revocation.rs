@@ -38,11 +38,18 @@ impl Known {
 }
 
 impl Guard {
-    /// Whether a connection must end, because its principal may do nothing any more, its password has changed or its
-    /// token has expired.
+    /// Whether a connection must end, because its principal may do nothing any more, its password has changed, its
+    /// token has expired or has lost its key, or this node cannot tell.
     pub fn has_revoked(&self, context: &CallContext) -> bool {
         let Some(asker) = context.asker.as_ref().filter(|_| !self.lets_everybody_in()) else { return false };
         self.known.borrow().as_ref().is_some_and(|known| known.has_revoked(asker))
+            || asker.signed_by.is_some_and(|key| self.issuers.have_withdrawn(key))
+            || self.refuses_as_stale()
+    }
+
+    /// After a change other than of the users that may make [`Self::has_revoked`] hold.
+    pub(crate) fn wake_connections(&self) {
+        self.known.send_modify(|_| ());
     }
 
     /// For each request on a connection that has authenticated once: a permissive node counts and logs it if an

@@ -25,12 +25,13 @@ impl Guard {
             return if self.lets_everybody_in() { Ok(()) } else { Err(unauthorized(NOBODY)) };
         };
         let needs: Vec<String> = intent.needs().map(|need| need.to_string()).collect();
+        let resource = format!("Mqtt:{subject}");
         let (user, subject, needs) = (excerpt(&asker.user), excerpt(subject), needs.join(" and "));
         let why = format!(
             "user {user} has no permission for \"{subject}\": it needs a rule for that name, or {needs}"
         );
         let action = if matches!(intent, Intent::Produce(_)) { "produce" } else { "subscribe" };
-        self.deny(context, (action, &format!("Mqtt:{subject}")), why)
+        self.deny(context, (action, &resource), why)
     }
 
     /// Whether [`Self::authorize_subject`] would succeed. It counts no rejection.
@@ -69,12 +70,21 @@ impl Guard {
             if needs.any(|need| {
                 known.users.denies_part_of(asker.principal(), &for_subject(context, need, filter), from)
             }) {
+                let resource = format!("Mqtt:{filter}");
                 let (user, filter) = (excerpt(&asker.user), excerpt(filter));
                 let why = format!("user {user} is denied a part of \"{filter}\", so it cannot share it");
-                return self.deny(context, ("subscribe", &format!("Mqtt:{filter}")), why);
+                return self.deny(context, ("subscribe", &resource), why);
             }
         }
         Ok(())
+    }
+
+    /// Whether a rule lets the caller take over the session that `owner` has with the caller's client id.
+    pub fn may_take_session(&self, context: &CallContext, owner: &str) -> bool {
+        let (known, from) = (self.known.borrow(), context.peer.map(|peer| peer.ip()));
+        known.as_ref().zip(context.asker.as_ref()).is_some_and(|(known, asker)| {
+            known.users.may_take_session(asker.principal(), (owner, &context.client_id), from)
+        })
     }
 
     /// The principal for clients without credentials. The caller has to authorize it, which fails for a user that does
