@@ -168,7 +168,7 @@ pub async fn user(admin: &Admin, command: UserCommand, yes: bool) -> anyhow::Res
         UserCommand::Delete { username } => {
             output::confirm(
                 &format!(
-                    "User {username} and its ACL will be deleted, its clients will be rejected, and others may take over its MQTT sessions"
+                    "User {username} and its ACL will be deleted, its clients will be rejected, and others with its permissions may take over its MQTT sessions"
                 ),
                 yes,
             )?;

@@ -186,17 +186,18 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
 fn access_lines(later: &LaterAccessChanges) -> Vec<String> {
     let (count, mut lines) = (later.listed.len() + later.creations, Vec::new());
     if count > 0 {
+        let (changes, are) = if count == 1 { ("change", "is") } else { ("changes", "are") };
         lines.push(match later.are_kept {
-            true => format!("applied the {count} later changes of users and roles again:"),
-            false => format!("warning: {count} later changes of users and roles are undone, so revoked credentials may work again:"),
+            true => format!("applied the {count} later {changes} of users and roles again:"),
+            false => format!("warning: {count} later {changes} of users and roles {are} undone, so revoked credentials may work again:"),
         });
         for AccessChange { at, by, what } in &later.listed {
             let by = if by.is_empty() { String::new() } else { format!(", by {by}") };
             lines.push(one_line(&format!("  {}  {what}{by}", date_of(*at))).to_string());
         }
-        lines.extend(
-            (later.creations > 0).then(|| format!("  {} creations of users and roles", later.creations)),
-        );
+        lines
+            .extend((later.creations > 0).then(|| format!("  created users and roles: {}", later.creations)));
+        lines.push("  (these include commands that the cluster rejected)".to_owned());
     }
     if count > 0 && !later.are_kept {
         lines.push(

@@ -55,6 +55,23 @@ async fn a_device_that_moves_to_another_role_gets_what_was_sent_in_between() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_device_that_moves_to_a_narrower_role_gets_what_that_role_allows() {
+    let site = Site::start(|plan| (plan.brokers, plan.nameservers) = (1, 0)).await;
+    let root = |line: &str| succeeds(&site.secured, Who::ROOT, line);
+    site.enrol("wide", &[("Mqtt:commands/#", "Sub")], Kind::ALL).await;
+    site.enrol("narrow", &[("Mqtt:commands/a/#", "Sub")], Kind::ALL).await;
+    root("role grant wide cert:meter");
+    let meter = device(&site, &site.credential(Kind::Certificate, "meter"));
+    let mut wire = mqtt::in_session(&meter, "meter").await.unwrap();
+    mqtt::exchange(&mut wire, &mqtt::subscribe("commands/#")).await.unwrap();
+    root("role grant narrow cert:meter");
+    root("role revoke wide cert:meter");
+    publish(&site, "commands/b/all", "denied").await;
+    publish(&site, "commands/a/all", "allowed").await;
+    assert_eq!(next_payload(&mut wire).await, "allowed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_changes_its_owner_by_a_rule_or_after_its_user_is_deleted() {
     let site = Site::start(|plan| (plan.brokers, plan.nameservers) = (1, 0)).await;
     let root = |line: &str| succeeds(&site.secured, Who::ROOT, line);
@@ -76,7 +93,11 @@ async fn a_session_changes_its_owner_by_a_rule_or_after_its_user_is_deleted() {
     root("acl create Role:fleet --resources Mqtt:$sessions/fleet/${user} --actions Update");
     assert_eq!(resume("meter-1", "meter-2").await, None, "it is another device's session");
     assert_eq!(resume("meter-1", "meter-1").await.unwrap(), "owed");
+    site.enrol("others", &[("Mqtt:settings", "Sub")], Kind::ALL).await;
+    root("role grant others cert:other");
     root("user delete fleet --yes");
+    let other = device(&site, &site.credential(Kind::Certificate, "other"));
+    assert!(mqtt::in_session(&other, "meter-2").await.is_err(), "it may not receive the backlog");
     assert_eq!(resume("meter-9", "meter-2").await.unwrap(), "owed");
     assert_eq!(resume("meter-9", "meter-1").await, None, "it has its new owner");
     for kind in [EventKind::Denial, EventKind::Change] {

@@ -22,6 +22,10 @@ basicConstraints = CA:FALSE
 extendedKeyUsage = clientAuth
 [delta_list]
 2.5.29.27 = critical, ASN1:INTEGER:1
+[first_part]
+issuingDistributionPoint = critical, fullname:URI:http://crl.example/1
+[second_part]
+issuingDistributionPoint = critical, fullname:URI:http://crl.example/2
 ";
 
 pub struct Chain(tempfile::TempDir);
@@ -53,11 +57,11 @@ impl Chain {
         self.0.path().join(name)
     }
 
-    fn read(&self, name: &str) -> String {
+    pub fn read(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(name)).unwrap()
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub fn write(&self, name: &str, text: &str) {
         std::fs::write(self.path(name), text).unwrap();
     }
 
@@ -80,9 +84,14 @@ impl Chain {
         ));
     }
 
-    /// A client of `issuing`, which also sends these authorities.
+    /// A client of `issuing`, which also sends these authorities. Its serial number follows from its name.
     pub fn client(&self, site: &Site, name: &str, sends: &[&str]) -> Credential {
-        self.issue(name, "issuing", "client");
+        let serial: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
+        self.must(&format!("req {NEW_KEY} -keyout {name}.key -subj /CN={name} -out {name}.csr"));
+        self.must(&format!(
+            "x509 -req -CA issuing.pem -CAkey issuing.key -set_serial 0x{serial} -extfile ca.cnf -extensions client \
+             -in {name}.csr -out {name}.pem"
+        ));
         let read = |name: &&str| CertificateDer::from_pem_file(self.path(&format!("{name}.pem"))).unwrap();
         let key = PrivateKeyDer::from_pem_file(self.path(&format!("{name}.key"))).unwrap();
         let proof = site.presenting([name].iter().chain(sends).map(read).collect(), key);
@@ -105,6 +114,12 @@ impl Chain {
     pub fn install(&self, lists: &[String]) {
         self.write("crl.new", &lists.concat());
         std::fs::rename(self.path("crl.new"), self.path("crl.pem")).unwrap();
+    }
+
+    /// Replaces `all.pem`.
+    pub fn trust(&self, authorities: &str) {
+        self.write("all.new", authorities);
+        std::fs::rename(self.path("all.new"), self.path("all.pem")).unwrap();
     }
 
     /// Whether `openssl verify` accepts the client with the installed lists.

@@ -226,6 +226,53 @@ async fn an_authority_that_never_had_a_list_is_reported_when_a_client_uses_it() 
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authorities_of_the_same_name_have_their_own_lists() {
+    let ((mut site, old), new) = (start_with_chain(true, "all.pem").await, Chain::create());
+    let (older, stolen) = (old.current_lists(), old.client(&site, "shop-1", &[]));
+    let thief = Fleet::open(&site, &stolen).await;
+    old.revoke("shop-1", "issuing");
+    old.install(&[old.current_lists(), new.current_lists()].concat());
+    old.trust(&(old.read("all.pem") + &new.read("all.pem")));
+    Fleet::open(&site, &new.client(&site, "shop-2", &[])).await;
+    await_alert(&site, "crl", false, "both").await;
+
+    new.write("issuing.number", "50\n");
+    old.install(&[older, new.current_lists()].concat());
+    await_alert(&site, "crl", true, "a higher number of the other authority").await;
+    thief.expect(&site, false, "a higher number of the other authority").await;
+
+    old.trust(&new.read("all.pem"));
+    old.install(&new.current_lists());
+    let same_serial = new.client(&site, "shop-1", &[]);
+    Fleet::open(&site, &same_serial).await;
+    site.secured.cluster.kill(BROKER).unwrap();
+    site.secured.cluster.restart(BROKER).unwrap();
+    Fleet::open(&site, &same_serial).await;
+    await_alert(&site, "crl", false, "replaced").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_part_of_a_divided_list_is_reported() {
+    let (site, chain) = start_with_chain(true, "all.pem").await;
+    let ([root, policy, _], client) = (chain.current_lists(), chain.client(&site, "shop-1", &[]));
+    let whole = chain.list("issuing", "");
+    let first = chain.list("issuing", "-crlexts first_part");
+    let stolen = Fleet::open(&site, &chain.client(&site, "shop-2", &[])).await;
+    chain.revoke("shop-2", "issuing");
+    let second = chain.list("issuing", "-crlexts second_part");
+    let kept = [root, policy, whole, first].concat();
+    chain.install(&[kept.clone(), second]);
+    stolen.expect(&site, false, "divided").await;
+    await_alert(&site, "crl", false, "divided").await;
+    chain.install(&[kept]);
+    await_alert(&site, "crl", true, "a part is lost").await;
+    stolen.expect(&site, false, "a part is lost").await;
+    chain.install(&chain.current_lists());
+    await_alert(&site, "crl", false, "undivided").await;
+    Fleet::open(&site, &client).await;
+}
+
 /// A token with an unknown key makes the node fetch the keys.
 async fn refresh(site: &Site) {
     let proof = Proof::Token(site.issuer.signed(&json!({ "kid": "unknown" }), &json!({})));

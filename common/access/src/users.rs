@@ -446,6 +446,18 @@ impl Users {
         rules.map(|(_, rule, _)| rule.allows).min().unwrap_or(false)
     }
 
+    /// Whether a rule may allow one of the subjects that a filter matches in the topic.
+    pub fn allows_part_of(&self, who: Principal<'_>, need: &SubjectNeed<'_>, from: Option<IpAddr>) -> bool {
+        let device = Device { user: who.short_name(), client_id: need.client_id };
+        let mut rules = self.subject_rules(who, need.actions, from);
+        match self.judge_subject(who, need, from) {
+            Judgement::NoRule => {
+                rules.any(|(_, rule, filter)| rule.allows && device.overlaps(filter, need.subject))
+            }
+            judged => judged.allows(),
+        }
+    }
+
     /// Whether a Deny rule may apply to one of the subjects that a filter matches.
     pub fn denies_part_of<'r>(
         &self,

@@ -112,7 +112,9 @@ impl Authorities {
         let certificates = files::read_certificates(path.as_ref()).map_err(|error| error.to_string())?;
         let (mut links, mut anchors, mut warnings) = (Vec::new(), RootCertStore::empty(), Vec::new());
         for der in &certificates {
-            let (link, parsed) = Link::of(der).zip(parse(der)).ok_or("a certificate in it is malformed")?;
+            let (mut link, parsed) =
+                Link::of(der).zip(parse(der)).ok_or("a certificate in it is malformed")?;
+            link.subject.key = Some(parsed.public_key().raw.to_vec());
             if !parsed.is_ca() {
                 warnings.push(format!("\"{}\" is not the certificate of an authority", link.subject.text));
             } else if link.expires_s < now_s() {
@@ -125,6 +127,10 @@ impl Authorities {
             links.push(link);
         }
         Ok(Self { certificates, links, anchors, warnings })
+    }
+
+    pub fn subjects(&self) -> Vec<Signer> {
+        self.links.iter().map(|link| link.subject.clone()).collect()
     }
 }
 
@@ -161,7 +167,7 @@ impl Trust {
     pub fn verify(&self, chain: &[CertificateDer<'_>], now_s: i64) -> Result<Path, Rejection> {
         let path = self.build_path(chain, now_s, &|path| self.check(path, now_s))?;
         // Also a certificate that the path does not use.
-        for der in chain {
+        for der in &chain[1..] {
             let link = Link::of(der).ok_or(Rejection::Invalid)?;
             if self.lists.revoke(&link.issuer, &link.serial) {
                 return Err(Rejection::AuthorityRevoked(link.subject.text));
@@ -216,7 +222,9 @@ impl Trust {
 
     /// Verifies no signature. The path must come from the same authorities.
     pub fn check(&self, path: &Path, now_s: i64) -> Result<(), Rejection> {
-        match path.links.iter().position(|link| self.lists.revoke(&link.issuer, &link.serial)) {
+        let mut issued =
+            path.links.iter().zip(path.links[1..].iter().chain([&self.authorities.links[path.anchor]]));
+        match issued.position(|(link, issuer)| self.lists.revoke(&issuer.subject, &link.serial)) {
             Some(0) => return Err(Rejection::Revoked),
             Some(at) => return Err(Rejection::AuthorityRevoked(path.links[at].subject.text.clone())),
             None => {}

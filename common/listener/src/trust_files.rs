@@ -50,7 +50,8 @@ impl TrustFiles {
         let (ca, crl) = (section.ca.clone(), section.crl.clone());
         let look = Look::at(&[&ca, &crl].map(PathBuf::from));
         let authorities = Authorities::read(&ca).map_err(|reason| file_error("ca", &ca, reason))?;
-        let lists = Lists::read(&crl).map_err(|reason| file_error("crl", &crl, reason))?;
+        let lists =
+            Lists::read(&crl, &authorities.subjects()).map_err(|reason| file_error("crl", &crl, reason))?;
         let needs_lists = refuses_stale && !crl.is_empty();
         let current = ArcSwap::from_pointee(Trust::new(authorities.into(), lists, needs_lists));
         let reading = Mutex::new(Reading { look, problems: Vec::new(), saved_in: None });
@@ -62,8 +63,8 @@ impl TrustFiles {
         if self.crl.is_empty() {
             return Ok(());
         }
-        let path = directory.join(SAVED_LISTS);
-        let saved = Lists::load(&path).map_err(|why| {
+        let (path, trust) = (directory.join(SAVED_LISTS), self.current.load_full());
+        let saved = Lists::load(&path, &trust.authorities.subjects()).map_err(|why| {
             let path = path.display();
             file_error(
                 "crl",
@@ -71,7 +72,6 @@ impl TrustFiles {
                 format!("its copy {path} is unusable: {why}; install current lists, and delete the copy"),
             )
         })?;
-        let trust = self.current.load_full();
         let lists = trust.lists.clone().after(&saved);
         let problems = Vec::from_iter(saves.then(|| self.save(&lists, &path)).flatten());
         self.current.store(Trust::new(Arc::clone(&trust.authorities), lists, self.needs_lists).into());
@@ -92,7 +92,7 @@ impl TrustFiles {
             return false;
         }
         let (before, mut problems) = (self.current.load_full(), Vec::new());
-        let authorities = match Authorities::read(&self.ca) {
+        let authorities: Arc<Authorities> = match Authorities::read(&self.ca) {
             Ok(read) if read.certificates != before.authorities.certificates => read.into(),
             read => {
                 let problem = read.err().map(|why| format!("{why}; the previous authorities still apply"));
@@ -100,17 +100,20 @@ impl TrustFiles {
                 Arc::clone(&before.authorities)
             }
         };
-        let lists = match Lists::read(&self.crl) {
+        if last.look == look && last.problems == problems {
+            return false;
+        }
+        let (subjects, is_same) = (authorities.subjects(), Arc::ptr_eq(&authorities, &before.authorities));
+        let previous = if is_same { before.lists.clone() } else { before.lists.under(&subjects) };
+        let lists = match Lists::read(&self.crl, &subjects) {
             Ok(read) => {
-                let lists = read.after(&before.lists);
-                let needs_saving = last.look != look || last.problems != problems;
-                let path = last.saved_in.as_ref().filter(|_| needs_saving);
-                problems.extend(path.and_then(|path| self.save(&lists, path)));
+                let lists = read.after(&previous);
+                problems.extend(last.saved_in.as_ref().and_then(|path| self.save(&lists, path)));
                 lists
             }
             Err(why) => {
                 problems.push(self.of_crl(format!("{why}; the previous lists still apply")));
-                before.lists.clone()
+                previous
             }
         };
         if last.look == look && last.problems == problems {
@@ -160,27 +163,30 @@ impl TrustFiles {
     fn staleness(&self, trust: &Trust, signer: &Signer) -> Option<String> {
         let (lists, name) = (&trust.lists, &signer.text);
         let effect = if self.needs_lists { ", so its certificates are rejected" } else { "" };
-        let retained = lists.retained.iter().filter(|list| list.signer.matches(signer));
+        let is_missing = lists.retained.iter().any(|list| list.signer.matches(signer) && lists.misses(list));
         let has_complete = lists.installed.iter().any(|list| !list.is_delta && list.signer.matches(signer));
-        let why = match lists.known_until_s(signer) {
+        let is_expired = lists.known_until_s(signer).map(|until_s| until_s < now_s());
+        let why = match is_expired {
             None => format!("it has no complete list from \"{name}\"{effect}; add the current one"),
-            Some(until_s) if until_s < now_s() => {
-                format!("the list from \"{name}\" is past its next update{effect}; install the current one")
-            }
-            Some(_) if !has_complete => format!(
-                "it has no complete list from \"{name}\" any more, so the previous one still applies; add the current one"
-            ),
-            Some(_) if retained.clone().any(|list| lists.has_installed_series_of(list)) => {
+            Some(is_expired) if is_missing && has_complete => {
                 let way_out = match &self.reading.lock().saved_in {
                     Some(path) => format!("delete {} and restart", path.display()),
                     None => "restart".to_owned(),
                 };
+                let expiry =
+                    if is_expired { format!(" and is past its next update{effect}") } else { String::new() };
                 format!(
-                    "the list from \"{name}\" is older than the previous one, which still applies; install the current \
-                     one, or, if the authority has reset its numbers, {way_out}"
+                    "a list from \"{name}\" is missing or is older than the previous one, which still applies{expiry}; \
+                     install the current one, or, if the authority has reset its numbers or ended that list, {way_out}"
                 )
             }
-            Some(_) => return None,
+            Some(true) => {
+                format!("the list from \"{name}\" is past its next update{effect}; install the current one")
+            }
+            Some(false) if !has_complete => format!(
+                "it has no complete list from \"{name}\" any more, so the previous one still applies; add the current one"
+            ),
+            Some(false) => return None,
         };
         Some(self.of_crl(why))
     }

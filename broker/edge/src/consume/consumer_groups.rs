@@ -62,7 +62,8 @@ impl Consumer {
         let topics = subscriptions.iter().map(|(topic, _)| Intent::Subscribe(topic.as_str()));
         let intents = topics.chain([Intent::Participate(consumer_group.as_str())]);
         // Otherwise it is anonymous, and only a leader that does not enforce access accepts it.
-        let internal = self.router.guard().vouches_for(context, intents);
+        let guard = self.router.guard();
+        let internal = guard.vouches_for(context, intents) && !guard.refuses_as_stale();
         let subscribe = Subscribe { consumer_group: consumer_group.clone(), subscriptions };
         let context = CallContext {
             client_id: context.client_id.clone(),

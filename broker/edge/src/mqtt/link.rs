@@ -212,6 +212,13 @@ impl Link {
         self.devices.router().guard().allows_subject(self.context(), intent, filter)
     }
 
+    /// Whether the present rules allow some messages of this subscription.
+    pub fn may_receive_part_of(&self, filter: &str) -> bool {
+        let (bindings, (_, filter)) = (self.devices.known_bindings(), split_share(filter));
+        let mut topics = bindings.topics_of(filter);
+        topics.any(|topic| self.devices.router().guard().allows_part_of(self.context(), topic, filter))
+    }
+
     /// Records in the audit log that the client may no longer receive the messages of this subscription.
     pub fn note_denied(&self, filter: &str) {
         let bindings = self.devices.known_bindings();

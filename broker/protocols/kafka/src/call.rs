@@ -8,7 +8,7 @@ use ledgermq_admin::AdminService;
 use ledgermq_edge::Edge;
 use ledgermq_edge::policy::response_budget::{Charge, ResponseBudget};
 use ledgermq_edge::policy::users::Intent;
-use ledgermq_edge::request::{CallContext, DEADLINE_MS_MAX};
+use ledgermq_edge::request::{CallContext, Code, DEADLINE_MS_MAX, Refused};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -76,7 +76,16 @@ impl Call {
 
     /// Authorizes an operation. A rejection is counted and logged.
     pub fn may(&self, intent: Intent<'_>) -> bool {
-        self.lists(intent) || self.edge().guard().authorize(&self.context, [intent]).is_ok()
+        self.lists(intent) || self.authorize(&self.context, intent).is_ok()
+    }
+
+    /// Clients give up after an authorization error. So if this node's copy of the users has become stale during the
+    /// request, that copy still decides; the next request closes the connection.
+    pub fn authorize(&self, context: &CallContext, intent: Intent<'_>) -> Result<(), Refused> {
+        match self.edge().guard().authorize(context, [intent]) {
+            Err(refused) if refused.code == Code::HaNotAvailable => Ok(()),
+            authorized => authorized,
+        }
     }
 
     /// Like [`Self::may`], but neither counts nor logs: for lists, which leave out what is forbidden.

@@ -109,7 +109,9 @@ pub const NO_ROW: &[(&str, &str)] = &[
          oidc.audience oidc.ca oidc.client_id oidc.client_secret_file oidc.console_url oidc.groups_claim oidc.issuer \
          oidc.name_claim oidc.scopes oidc.session_lifetime_s peer_tls.ca peer_tls.cert peer_tls.key peer_tls.mode \
          peer_tls.name peer_tls.secret tls.cert tls.key tls.mode access.refuse_stale_trust access.users_max_age_s \
-         client_certificates.several_common_names oidc.discovery_token_file oidc_issuers",
+         client_certificates.several_common_names oidc.discovery_token_file oidc_issuers oidc_issuers.algorithms \
+         oidc_issuers.audience oidc_issuers.ca oidc_issuers.discovery_token_file oidc_issuers.groups_claim \
+         oidc_issuers.issuer oidc_issuers.name oidc_issuers.name_claim",
     ),
     (
         "it only changes how bodies are shown",

@@ -301,12 +301,16 @@ impl Guard {
             };
             return self.deny(context, ("request", ""), format!("user {} is {state}", excerpt(user)));
         }
+        // Reported last, so that it implies that the copy allows everything.
+        let mut freshness = Ok(());
         for (intent, required) in needs {
-            self.check_fresh(&required)?;
             let need = known.with_cluster_name(required);
             let hint = match known.users.judge(asker.principal(), &need, from) {
                 _ if intent == Intent::Produce(AUDIT_TOPIC) => ", which is read-only",
-                judged if judged.allows() => continue,
+                judged if judged.allows() => {
+                    freshness = freshness.and_then(|()| self.check_fresh(&required));
+                    continue;
+                }
                 Judgement::Rule(_, rule) if rule.limits_topics() => {
                     ", which can store MQTT names that it is denied"
                 }
@@ -317,7 +321,7 @@ impl Guard {
             let resource = format!("{}:{}", required.kind.as_str(), required.name.unwrap_or("*"));
             self.deny(context, (&action, &resource), no_permission(user, &need) + hint)?;
         }
-        Ok(())
+        freshness
     }
 
     /// Rejects the request only if a Deny rule decides one of these intents. For resources that a request touches
@@ -348,8 +352,8 @@ impl Guard {
         known.as_ref().is_some_and(|known| known.users.judge(asker.principal(), need, from).is_deny_rule())
     }
 
-    /// Whether `enforcing` would allow the request, whatever the mode is. A node must not use its own identity
-    /// for a client unless this holds, since the leader may enforce what this node lets through.
+    /// Whether the rules allow the request, whatever the mode and the age of the copy are. A node must not use its own
+    /// identity for a client unless this holds, since the leader may enforce what this node lets through.
     pub fn vouches_for<'r>(
         &self,
         context: &CallContext,
@@ -362,7 +366,6 @@ impl Guard {
         !known.is_outdated(asker)
             && needs.all(|need| {
                 known.users.judge(asker.principal(), &known.with_cluster_name(need), from).allows()
-                    && self.check_fresh(&need).is_ok()
             })
     }
 
@@ -665,6 +668,23 @@ mod tests {
         guard.learn("test", 6, &[User { status: UserStatus::Disabled, ..alice.clone() }]);
         guard.learn("test", 7, &[alice]);
         assert!(guard.has_revoked(&new));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stale_copy_defers_what_it_allows_and_denies_nothing_more() {
+        let policy = freshness::StalenessPolicy { refuses: true, users_max_age_s: 1 };
+        let guard = guard(AccessMode::Enforcing).with_staleness(policy);
+        guard.learn("test", 1, &[user(&guard, "alice", &["Topic:orders"])]);
+        let alice = asked_by(&guard, SECRET).await.expect("the right secret");
+        tokio::select! { () = guard.watch_age() => {} () = guard.revoked(&alice) => {} }
+        let code = |topics: &[&str]| {
+            guard.authorize(&alice, topics.iter().copied().map(Intent::Produce)).unwrap_err().code
+        };
+        assert_eq!(
+            (code(&["orders"]), code(&["orders", "others"])),
+            (Code::HaNotAvailable, Code::Unauthorized)
+        );
+        assert!(guard.would_allow(&alice, Intent::Produce("orders")), "a list would omit it");
     }
 
     #[tokio::test(start_paused = true)]

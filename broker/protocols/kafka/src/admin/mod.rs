@@ -93,7 +93,7 @@ fn topic_for<'r>(
     intent: fn(&'r str) -> Intent<'r>,
     invalid: ErrorCode,
 ) -> Result<TopicName, Failure> {
-    let authorized = call.edge().guard().authorize(&call.context_to(intent(name)), [intent(name)]);
+    let authorized = call.authorize(&call.context_to(intent(name)), intent(name));
     authorized.map_err(|refused| Failure::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, refused.message))?;
     names::topic(name).map_err(|why| Failure::new(invalid, why))
 }

@@ -4,8 +4,8 @@
 //! | The rules still allow | The message |
 //! |---|---|
 //! | a subscription that it matches, so a Deny names it | is skipped |
-//! | no subscription of the session | waits, since it holds nothing up |
-//! | only other subscriptions | waits with their messages for [`GRANT_WAIT`] after a change of the rules, and is then skipped |
+//! | no message of any subscription | waits, since it holds nothing up |
+//! | only other messages | waits with them for [`GRANT_WAIT`] after a change of the rules, and is then skipped |
 
 use std::time::Duration;
 
@@ -34,8 +34,8 @@ impl Connection {
             }
             let is_grant_expected = self.denials.0.get_or_insert_with(Instant::now).elapsed() < GRANT_WAIT
                 && self.front.devices.router().guard().have_users_changed_within(GRANT_WAIT);
-            is_held =
-                is_grant_expected || !self.subscriptions.iter().any(|of| self.link.may_subscribe(&of.filter));
+            is_held = is_grant_expected
+                || !self.subscriptions.iter().any(|of| self.link.may_receive_part_of(&of.filter));
         }
         if !is_held {
             add(&self.front.counters.messages_denied, 1);

@@ -113,11 +113,17 @@ pub async fn connect(
         .into())
 }
 
-/// A deleted user owns no session. Any other changes its owner only by a rule.
+/// A session changes its owner by a rule. That of a deleted user also goes to a principal that may make all of its
+/// subscriptions, so that none of its messages is skipped.
 fn may_take_session(hosted: &HostedGroup, guard: &Guard, context: &CallContext, old: &DeviceSession) -> bool {
     let is_orphan =
         !Principal::from(old.user.as_str()).is_external() && hosted.state.user(&old.user).is_none();
-    is_orphan || guard.may_take_session(context, &old.user)
+    let may_subscribe = |filter: &str| {
+        let (bindings, (_, filter)) = (hosted.state.bindings(), split_share(filter));
+        guard.allows_subject(context, Intent::Subscribe(bindings.topic_of(filter)), filter)
+    };
+    (is_orphan && old.state.subscriptions.iter().all(|of| may_subscribe(&of.filter)))
+        || guard.may_take_session(context, &old.user)
 }
 
 fn session_resource(session: &DeviceSession) -> String {

@@ -86,7 +86,12 @@ impl Guard {
         if self.is_on() {
             let event =
                 || Class::Change.event(&details.action, &details.resource, details.parameters.clone());
-            self.activity.note(Class::Change, context.origin(), details.clone().encode(), event);
+            self.activity.note(
+                Class::Change,
+                context.origin(),
+                (context.peer, details.clone().encode()),
+                event,
+            );
         }
     }
 

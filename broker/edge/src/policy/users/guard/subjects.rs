@@ -39,6 +39,17 @@ impl Guard {
         self.lets_everybody_in() || self.rules_allow(context, intent, subject)
     }
 
+    /// Whether the caller may receive some of the messages in `topic` that the filter matches.
+    pub fn allows_part_of(&self, context: &CallContext, topic: &str, filter: &str) -> bool {
+        let (known, from) = (self.known.borrow(), context.peer.map(|peer| peer.ip()));
+        known.as_ref().zip(context.asker.as_ref()).is_some_and(|(known, asker)| {
+            let mut needs = Intent::Subscribe(topic).needs();
+            needs.all(|need| {
+                known.users.allows_part_of(asker.principal(), &for_subject(context, need, filter), from)
+            })
+        })
+    }
+
     /// For a will, which was authorized when its client connected. A session does not store the groups of a token, so
     /// only a rule or role that names the principal itself can withdraw the will of an OIDC principal.
     pub fn allows_will(&self, context: &CallContext, intent: Intent<'_>, subject: &str) -> bool {
