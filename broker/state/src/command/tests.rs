@@ -564,11 +564,11 @@ proptest! {
 
     #[test]
     fn garbage_is_refused_or_decoded_but_never_panics(
-        kind in 0u8..130,
         body in vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..120),
     ) {
-        let bytes = Bytes::from([&[1, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..], &body].concat());
-        let _ = Command::decode(&bytes);
+        for kind in 0..=u8::MAX {
+            let _ = Command::decode(&Bytes::from([&[1, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..], &body].concat()));
+        }
         let _ = StoredMessage::decode(&Bytes::from(body));
     }
 

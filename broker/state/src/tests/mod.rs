@@ -16,6 +16,7 @@ mod determinism;
 mod device_steps;
 mod devices;
 mod differing_filters;
+mod digests;
 mod directory;
 mod durability;
 mod ends;
@@ -194,6 +195,7 @@ impl Replica {
 
     fn append_and_apply(&mut self, command: Bytes) -> Answer {
         let entry = self.log.append(command);
+        digests::record(&entry);
         let mut answers = Vec::new();
         self.state.apply(std::slice::from_ref(&entry), &mut answers).expect("applied");
         self.state.log_flushed(entry.id.index);

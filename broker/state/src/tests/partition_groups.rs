@@ -354,3 +354,19 @@ fn the_bytes_of_the_commands_do_not_change() {
         assert_eq!(Command::decode(&bytes), Ok((UnixMillis(0), command)));
     }
 }
+
+#[test]
+fn a_group_returns_to_the_classic_protocol_only_from_its_present_version() {
+    let mut replica = Replica::in_memory();
+    replica.propose(&change(&replica.state, entry("x", 1, &[1, 2]), false, true));
+    replica.propose(&reconcile(&replica.state, "a", 2));
+    let version = replica.state.partition_group(GROUP).expect("the group").header.version;
+    for (version, returns) in [(LogIndex(version.get() - 1), false), (version, true)] {
+        replica.propose(&Command::ReturnToClassic(ReturnToClassic {
+            group: GROUP.to_owned(),
+            version,
+            generation: 2,
+        }));
+        assert_eq!(replica.state.partition_group(GROUP).expect("the group").assignment.is_none(), returns);
+    }
+}
