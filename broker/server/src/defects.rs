@@ -11,6 +11,18 @@ pub enum Defect {
     NothingClosed,
     /// The log is released without a look at half messages and timers.
     OwedReleased,
+    /// A log time that is ahead is never set back.
+    RewindOmitted,
+    /// After another broker group has lost its last messages, Kafka's offsets stay one past its end.
+    OffsetPastHistory,
+    /// An intent in the audit log stays without an outcome until the next event.
+    OverdueIntentIgnored,
+    /// The lite subscriptions of live clients are removed.
+    LiveLiteClientReleased,
+    /// The members of a consumer group expire by a clock that is ahead.
+    LiveMemberExpired,
+    /// The heartbeats of a Kafka group's members do not count.
+    SessionNotRenewed,
 }
 
 #[cfg(feature = "defects")]

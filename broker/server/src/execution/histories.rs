@@ -16,6 +16,7 @@ use ledgermq_edge::request::topology::{GroupView, home_of};
 use ledgermq_state::command::FollowHistory;
 use ledgermq_state::{CatalogId, Command};
 
+use crate::defects::{self, Defect};
 use crate::execution::hosted_group::{Ended, HostedGroup};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -85,7 +86,7 @@ async fn follow(hosted: &HostedGroup, edge: &Edge, group: &GroupView) -> Result<
                 let Ok(found) = found else { continue };
                 // `from` is an epoch of the present history.
                 let Some(end) = found.history_end() else { break 'pages };
-                ends.insert(*partition, end.get());
+                ends.insert(*partition, end.get() + u64::from(defects::is_active(Defect::OffsetPastHistory)));
             }
             hosted.propose(command(from, ends)).await?;
         }

@@ -30,6 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::hosted_group::{Ended, HostedGroup, refused, unexpected};
 use super::long_poll::{self, LongPoll};
+use crate::defects::{self, Defect};
 
 /// A client that does not leave what it lost is told again after so long.
 const TELL_AGAIN: Duration = Duration::from_secs(30);
@@ -201,7 +202,9 @@ pub async fn sweep_lite(hosted: Weak<HostedGroup>) {
         idle.into_iter().for_each(|(topic, queue)| by_topic.entry(topic).or_default().push(queue));
         hosted.liveness.enter_term(hosted.term());
         let gone = hosted.state.lite_clients();
-        let gone = gone.into_iter().filter(|(_, client)| !hosted.liveness.is_alive(*client));
+        let gone = gone.into_iter().filter(|(_, client)| {
+            !hosted.liveness.is_alive(*client) || defects::is_active(Defect::LiveLiteClientReleased)
+        });
         let expired = by_topic.into_iter().flat_map(|(topic, queues)| {
             let parts: Vec<Vec<u32>> = queues.chunks(EXPIRED_PER_ENTRY_MAX).map(<[u32]>::to_vec).collect();
             parts.into_iter().map(move |queues| Command::ExpireLite(ExpireLite { topic, queues }))

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ledgermq_admin::AdminService;
+use ledgermq_broker::defects::{self, Defect};
 use ledgermq_broker::execution::HostedGroup;
 use ledgermq_broker::execution::agreement::{STEP_PATIENCE, Verdict};
 use ledgermq_common::clock::{Clock as _, UnixMillis};
@@ -231,4 +232,11 @@ fn timers_and_leases_work_after_a_majority_of_the_clocks_were_wrong() -> Result<
 #[test]
 fn timers_and_leases_work_after_all_clocks_were_wrong() -> Result<()> {
     run(Wrong::All, &[3 * YEAR_MS, -8 * HOUR_MS])
+}
+
+#[test]
+fn a_log_time_that_is_never_set_back_is_detected() {
+    defects::activate(Some(Defect::RewindOmitted));
+    let error = run(Wrong::All, &[3 * YEAR_MS]).expect_err("a violation");
+    assert!(format!("{error:#}").contains("still"), "{error:#}");
 }

@@ -20,6 +20,8 @@ mod node;
 mod operator;
 #[cfg(test)]
 mod renewal_tests;
+#[cfg(test)]
+mod task_tests;
 mod topology;
 mod witness;
 

@@ -41,6 +41,8 @@ pub struct Node {
     pub clock: Arc<MachineClock>,
     /// A process does not start while it is set.
     pub is_off: AtomicBool,
+    /// A broker group whose replica it no longer opens.
+    pub lost_group: Mutex<Option<u32>>,
     life: Mutex<Option<(Handle, Life)>>,
 }
 
@@ -58,6 +60,7 @@ impl Node {
             last_group: Arc::default(),
             clock: Arc::default(),
             is_off: AtomicBool::new(false),
+            lost_group: Mutex::default(),
             life: Mutex::default(),
         }
     }
@@ -103,7 +106,10 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let executor = Arc::new(Executor::new(NodeId(node_number(index)), Vec::new(), Arc::default()));
     let topology = SimTopology::start(&cluster, index, &executor);
     let edge = Edge::new(executor.clone(), topology, connect.clone(), Arc::clone(&clock));
-    for (id, members) in GROUPS.into_iter().filter(|(_, members)| members.contains(&index)) {
+    let lost = *cluster.nodes[index].lost_group.lock();
+    for (id, members) in
+        GROUPS.into_iter().filter(|(id, members)| members.contains(&index) && lost != Some(*id))
+    {
         let waiters = Arc::new(Waiters::new(Arc::default()));
         let config =
             StateConfig { group: GroupId(id), directory: None, checkpoints: CheckpointMode::OnDemand };
@@ -156,7 +162,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     Ok(server.serve_with_incoming(incoming).await?)
 }
 
-fn group_config(id: u32, members: [usize; 3], index: usize) -> GroupConfig {
+pub fn group_config(id: u32, members: [usize; 3], index: usize) -> GroupConfig {
     GroupConfig {
         cluster: CLUSTER.to_owned(),
         group: GroupId(id),

@@ -102,7 +102,7 @@ pub async fn eventually(mut attempt: impl AsyncFnMut() -> Result<()>) -> Result<
     }
 }
 
-fn leader(cluster: &Cluster, group: u32) -> Result<Arc<HostedGroup>> {
+pub fn leader(cluster: &Cluster, group: u32) -> Result<Arc<HostedGroup>> {
     let mut replicas = cluster.nodes.iter().filter_map(|node| node.replica(group));
     replicas.find(|replica| replica.leads()).with_context(|| format!("group {group} has no leader"))
 }

@@ -13,6 +13,7 @@ use ledgermq_state::{Answer, Command, RecordPauses, RewindTime};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Confidence, Limit, OFFSET_MS_MAX, Verdict};
+use crate::defects::{self, Defect};
 use crate::execution::hosted_group::{Ended, HostedGroup, unexpected};
 use crate::execution::retention::RetentionSettings;
 
@@ -182,7 +183,10 @@ pub(in crate::execution) async fn keep_time(group: Weak<HostedGroup>) {
         if leads && standing.verdict == Verdict::Outvoted && hosted.group.status().voters.len() > 1 {
             let outcome = hosted.transfer_avoiding(&agreement.outvoted(), HAND_OVER_TIME).await;
             tracing::warn!(group = %hosted.name, ?outcome, "transferring leadership, because this node's clock is wrong");
-        } else if leads && let Err(ended) = hosted.rewind_time(is_overdue).await {
+        } else if leads
+            && !defects::is_active(Defect::RewindOmitted)
+            && let Err(ended) = hosted.rewind_time(is_overdue).await
+        {
             tracing::debug!(group = %hosted.name, ?ended, "failed to set the log time back; will retry");
         } else if leads && let Err(ended) = hosted.record_pauses().await {
             tracing::debug!(group = %hosted.name, ?ended, "failed to record a jump of the time; will retry");

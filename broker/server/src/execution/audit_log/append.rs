@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{check_available, outbox, read};
+use crate::defects::{self, Defect};
 use crate::execution::hosted_group::{Ended, HostedGroup, unexpected};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +85,8 @@ fn check_room(hosted: &HostedGroup, event: &Event) -> Result<(), Refused> {
 /// Empties the outbox, and records what is due.
 pub(super) async fn settle(hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
     let ((head, outbox), now) = (hosted.state.audit_log(1), hosted.now());
-    let is_overdue = head.open.values().any(|(_, due)| *due <= now);
+    let is_overdue =
+        head.open.values().any(|(_, due)| *due <= now) && !defects::is_active(Defect::OverdueIntentIgnored);
     if is_overdue || !outbox.is_empty() || is_recovered(hosted, &head) {
         submit(hosted, Submission::default()).await?;
     }

@@ -25,6 +25,7 @@ use ledgermq_state::{
 };
 
 use super::{enter_term, mode};
+use crate::defects::{self, Defect};
 use crate::execution::hosted_group::{Ended, HostedGroup, unexpected};
 use crate::execution::offsets::barrier;
 use crate::execution::terminate;
@@ -114,7 +115,13 @@ pub(super) async fn leave(hosted: &HostedGroup, leave: &LeaveGroup) -> Result<Gr
 }
 
 pub(super) async fn expire(hosted: &HostedGroup) -> Result<(), Ended> {
-    for leave in hosted.state.silent_members(hosted.now(), EXPIRED_PER_SWEEP_MAX) {
+    let early_ms = if defects::is_active(Defect::LiveMemberExpired) {
+        ledgermq_common::limits::CLIENT_EXPIRY_MS
+    } else {
+        0
+    };
+    for leave in hosted.state.silent_members(hosted.now().saturating_add_ms(early_ms), EXPIRED_PER_SWEEP_MAX)
+    {
         remove(hosted, leave).await?;
     }
     Ok(())

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{lag, propose, propose_and_wake};
+use crate::defects::{self, Defect};
 use crate::execution::hosted_group::{Ended, HostedGroup};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -55,7 +56,9 @@ struct GroupTimers {
 pub(super) fn heard(hosted: &HostedGroup, group: &str, member: &str) {
     let mut timers = hosted.partition_groups.timers.lock();
     // Without a timer, the next check starts one.
-    if let Some(at) = timers.groups.get_mut(group).and_then(|group| group.heard.get_mut(member)) {
+    if let Some(at) = timers.groups.get_mut(group).and_then(|group| group.heard.get_mut(member))
+        && !defects::is_active(Defect::SessionNotRenewed)
+    {
         *at = Instant::now();
     }
 }
