@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use sd_notify::NotifyState;
 
 #[derive(Debug, Default)]
 pub struct Supervisor {
@@ -29,21 +30,17 @@ pub struct Supervisor {
 impl Supervisor {
     /// The supervisor of this process; one that takes no word where there is none.
     pub fn of_this_process() -> Self {
-        let watched_pid = std::env::var("WATCHDOG_PID").ok();
-        let is_watched = watched_pid.is_none_or(|pid| pid == std::process::id().to_string());
-        let watchdog_us = std::env::var("WATCHDOG_USEC").ok().filter(|_| is_watched);
         match std::env::var_os("NOTIFY_SOCKET") {
-            Some(socket) if !socket.is_empty() => {
-                Self::at(&socket, watchdog_us.as_deref()).unwrap_or_else(|error| {
+            Some(socket) if !socket.is_empty() => Self::at(&socket, sd_notify::watchdog_enabled())
+                .unwrap_or_else(|error| {
                     tracing::warn!("systemd notifications are disabled: {error:#}");
                     Self::default()
-                })
-            }
+                }),
             _ => Self::default(),
         }
     }
 
-    fn at(socket: &OsStr, watchdog_us: Option<&str>) -> anyhow::Result<Self> {
+    fn at(socket: &OsStr, watchdog: Option<Duration>) -> anyhow::Result<Self> {
         let named = || format!("NOTIFY_SOCKET = {}", socket.display());
         // A leading @ is an address in the abstract namespace.
         let address = match socket.as_bytes().strip_prefix(b"@") {
@@ -53,18 +50,17 @@ impl Supervisor {
         let datagrams = UnixDatagram::unbound()?;
         datagrams.connect_addr(&address.with_context(named)?).with_context(named)?;
         datagrams.set_nonblocking(true)?;
-        let watchdog = watchdog_us.and_then(|us| us.parse().ok()).filter(|us| *us > 0);
-        Ok(Self { socket: Some(datagrams), watchdog: watchdog.map(Duration::from_micros) })
+        Ok(Self { socket: Some(datagrams), watchdog: watchdog.filter(|period| !period.is_zero()) })
     }
 
     /// Serving from now on. Call it in the runtime that serves: the watchdog is fed from there.
     pub fn ready(self: &Arc<Self>, status: &str) {
-        self.send(&format!("READY=1\nSTATUS={status}"));
+        self.send(&[NotifyState::Ready, NotifyState::Status(status)]);
         if let Some(within) = self.watchdog {
             let supervisor = Arc::clone(self);
             tokio::spawn(async move {
                 loop {
-                    supervisor.send("WATCHDOG=1");
+                    supervisor.send(&[NotifyState::Watchdog]);
                     tokio::time::sleep(within / 2).await;
                 }
             });
@@ -72,10 +68,13 @@ impl Supervisor {
     }
 
     pub fn stopping(&self) {
-        self.send("STOPPING=1\nSTATUS=draining, transferring leadership and finishing in-flight requests");
+        let status = "draining, transferring leadership and finishing in-flight requests";
+        self.send(&[NotifyState::Stopping, NotifyState::Status(status)]);
     }
 
-    fn send(&self, lines: &str) {
+    /// Not `sd_notify::notify`, which cannot reach an abstract address, and blocks while the supervisor does not read.
+    fn send(&self, states: &[NotifyState<'_>]) {
+        let lines = Vec::from_iter(states.iter().map(ToString::to_string)).join("\n");
         if let Some(socket) = &self.socket
             && let Err(error) = socket.send(lines.as_bytes())
         {
@@ -99,7 +98,8 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("notify");
         let systemd = UnixDatagram::bind(&path).expect("a socket");
-        let supervisor = Arc::new(Supervisor::at(path.as_os_str(), Some("20000")).expect("reachable"));
+        let supervisor =
+            Arc::new(Supervisor::at(path.as_os_str(), Some(Duration::from_millis(20))).expect("reachable"));
         supervisor.ready("serves");
         let read = tokio::task::spawn_blocking(move || {
             let first = received(&systemd);

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+
 use crate::Illegal;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,33 +22,21 @@ impl Source {
         let (address, bits) =
             text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let network: IpAddr = address.trim().parse().map_err(|_| illegal())?;
-        let most = if network.is_ipv4() { 32 } else { 128 };
-        let bits = match bits {
-            None => most,
-            Some(bits) => bits.trim().parse().ok().filter(|bits| *bits <= most).ok_or_else(illegal)?,
-        };
+        let bits = bits.map(|bits| bits.trim().parse()).transpose().map_err(|_| illegal())?;
+        let bits = bits.unwrap_or(IpNet::from(network).max_prefix_len());
+        IpNet::new(network, bits).map_err(|_| illegal())?;
         Ok(Self { network, bits })
     }
 
     /// A client that comes by IPv4 to a port for both is written as IPv6, and is the same client.
     pub fn has(&self, address: IpAddr) -> bool {
-        match (self.network, address.to_canonical()) {
-            (IpAddr::V4(network), IpAddr::V4(address)) => {
-                let differing = u32::from(network) ^ u32::from(address);
-                differing.leading_zeros() >= u32::from(self.bits)
-            }
-            (IpAddr::V6(network), IpAddr::V6(address)) => {
-                let differing = u128::from(network) ^ u128::from(address);
-                differing.leading_zeros() >= u32::from(self.bits)
-            }
-            _ => false,
-        }
+        IpNet::new(self.network, self.bits).is_ok_and(|network| network.contains(&address.to_canonical()))
     }
 }
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_one = self.bits == if self.network.is_ipv4() { 32 } else { 128 };
+        let is_one = self.bits == IpNet::from(self.network).max_prefix_len();
         if is_one { self.network.fmt(f) } else { write!(f, "{}/{}", self.network, self.bits) }
     }
 }
