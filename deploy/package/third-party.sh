@@ -16,7 +16,8 @@ Rust standard library (MIT OR Apache-2.0), and the following crates from crates.
 $crates
 
 serde_avro_fast has no licence file. It is used unmodified under the Mozilla Public License 2.0
-(https://mozilla.org/MPL/2.0/), and its source code is at https://crates.io/crates/serde_avro_fast.
+(https://mozilla.org/MPL/2.0/), and its source code is at https://crates.io/crates/serde_avro_fast. It expands the
+macros of serde_serializer_quick_unsupported (LGPL-3.0-only, https://crates.io/crates/serde_serializer_quick_unsupported).
 TEXT
 
 echo "$crates" | while read -r crate _; do

@@ -56,14 +56,21 @@ public class Gaps {
 
         synchronized void succeeded(int lane, long number, boolean isOrdered) {
             Long previous = lastSuccess.put(lane, now());
-            if (previous != null) gap = Math.max(gap, now() - previous);
-            if (!done.add(number)) duplicates++;
-            else if (isOrdered && !source.abandoned.contains(number) && highest.merge(lane, number, Math::max) > number) reordered++;
+            if (previous != null) {
+                gap = Math.max(gap, now() - previous);
+            }
+            if (!done.add(number)) {
+                duplicates++;
+            } else if (isOrdered && !source.abandoned.contains(number) && highest.merge(lane, number, Math::max) > number) {
+                reordered++;
+            }
         }
 
         synchronized void failed(long number, Exception error) {
             abandoned.add(number);
-            if (failed++ == 0) System.err.println(name + ": " + error);
+            if (failed++ == 0) {
+                System.err.println(name + ": " + error);
+            }
         }
 
         synchronized Set<Long> done() {
@@ -105,8 +112,11 @@ public class Gaps {
                 try {
                     Thread.sleep(SEND_INTERVAL_MS);
                     Message message = new Message(topic, Long.toString(number).getBytes());
-                    if (isOrdered) producer.send(message, (queues, sent, key) -> queues.get((int) key), (int) (number % QUEUES));
-                    else producer.send(message);
+                    if (isOrdered) {
+                        producer.send(message, (queues, sent, key) -> queues.get((int) key), (int) (number % QUEUES));
+                    } else {
+                        producer.send(message);
+                    }
                     client.succeeded(0, number, false);
                 } catch (Exception error) {
                     client.failed(number, error);
@@ -143,7 +153,9 @@ public class Gaps {
     static String report() throws Exception {
         long since = now();
         Map<Client, Set<Long>> due = new HashMap<>();
-        for (Client client : CLIENTS) due.put(client, client.source == null ? Set.of() : client.source.done());
+        for (Client client : CLIENTS) {
+            due.put(client, client.source == null ? Set.of() : client.source.done());
+        }
         while (now() - since < RECOVERY_MS
             && !CLIENTS.stream().allMatch(client -> client.worksSince(since) && client.missing(due.get(client)) == 0)) {
             Thread.sleep(50);
@@ -159,7 +171,9 @@ public class Gaps {
             consume("consumer", "plain", plain, false);
             consume("orderly-consumer", "ordered", ordered, true);
             BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
-            while (input.readLine() != null) System.out.println(report());
+            while (input.readLine() != null) {
+                System.out.println(report());
+            }
         } catch (Exception error) {
             error.printStackTrace();
         }

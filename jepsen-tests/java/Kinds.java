@@ -12,7 +12,6 @@ import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
 import org.apache.rocketmq.client.apis.consumer.LitePushConsumer;
 import org.apache.rocketmq.client.apis.consumer.OffsetOption;
-import org.apache.rocketmq.client.apis.consumer.PushConsumer;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.message.MessageBuilder;
 import org.apache.rocketmq.client.apis.message.MessageView;
@@ -84,7 +83,7 @@ final class Kinds {
     String orderWithAFailure() throws Exception {
         String topic = "sdk-fifo";
         List<String> seen = new CopyOnWriteArrayList<>();
-        PushConsumer consumer = SDK.newPushConsumerBuilder().setClientConfiguration(configuration)
+        SDK.newPushConsumerBuilder().setClientConfiguration(configuration)
             .setConsumerGroup("sdk-java-fifo").setSubscriptionExpressions(Map.of(topic, new FilterExpression(TAG)))
             .setMessageListener(message -> {
                 seen.add(body(message) + message.getDeliveryAttempt());

@@ -141,9 +141,19 @@ fn a_command_above_the_limit_is_refused_and_one_at_the_limit_is_replicated() {
     cluster.converge();
 }
 
-/// Heartbeats need no disk, so nobody but the leader itself can notice.
 #[test]
 fn a_leader_whose_disk_stalls_gives_its_place_away_and_follows_when_the_disk_is_back() {
+    stall_the_disk_of_the_leader();
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_is_replaced_within_three_seconds() {
+    let gap = stall_the_disk_of_the_leader();
+    assert!(gap < Duration::from_secs(3), "another leads after {gap:?}");
+}
+
+/// Returns how long it took until another replica led. Heartbeats need no disk, so only the leader itself can notice.
+fn stall_the_disk_of_the_leader() -> Duration {
     let cluster = Cluster::start();
     let mut acknowledged = numbered(0, 20);
     acknowledged.iter().for_each(|command| drop(cluster.propose(command.clone())));
@@ -159,7 +169,7 @@ fn a_leader_whose_disk_stalls_gives_its_place_away_and_follows_when_the_disk_is_
         let ready = |at: &usize| *at != before && cluster.group(*at).leadership().borrow().is_leader_ready;
         cluster.running().into_iter().find(ready)
     });
-    assert!(stalled.elapsed() < Duration::from_secs(3), "another leads after {:?}", stalled.elapsed());
+    let gap = stalled.elapsed();
     for command in numbered(100, 20) {
         let answer = cluster.driver.block_on(cluster.group(after).propose::<Bytes>(command.clone()));
         assert_eq!(answer, Ok(command.clone()));
@@ -167,6 +177,7 @@ fn a_leader_whose_disk_stalls_gives_its_place_away_and_follows_when_the_disk_is_
     }
     cluster.replicas[before].disk.set(false);
     assert_has_all(&cluster, &acknowledged);
+    gap
 }
 
 /// What a follower misses is on the leader's disk only, and the disk does not answer.
@@ -210,9 +221,20 @@ fn a_restarted_follower_catches_up() {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_within_a_second_and_nothing_acknowledged_is_lost() {
+fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
+    kill_four_leaders();
+}
+
+#[test]
+fn a_killed_leader_is_replaced_within_a_second() {
+    let gaps = kill_four_leaders();
+    assert!(gaps.iter().all(|gap| *gap < Duration::from_secs(1)), "without a leader for {gaps:?}");
+}
+
+/// Returns the time from each kill to the next acknowledgement.
+fn kill_four_leaders() -> Vec<Duration> {
     let mut cluster = Cluster::start();
-    let mut acknowledged = Vec::new();
+    let (mut acknowledged, mut gaps) = (Vec::new(), Vec::new());
     for round in 0..4 {
         for command in numbered(round * 100, 20) {
             cluster.propose(command.clone());
@@ -223,35 +245,46 @@ fn a_killed_leader_is_replaced_within_a_second_and_nothing_acknowledged_is_lost(
         cluster.kill(leader);
         let command = Bytes::from(format!("after kill {round}"));
         cluster.propose(command.clone());
-        let gap = killed_at.elapsed();
-        eprintln!("gap after kill {round}: {} ms", gap.as_millis());
+        gaps.push(killed_at.elapsed());
         acknowledged.push(command);
-        assert!(gap < Duration::from_secs(1), "{} ms without a leader", gap.as_millis());
         cluster.start_replica(leader);
         assert_has_all(&cluster, &acknowledged);
     }
+    gaps
 }
 
 #[test]
 fn a_leader_that_stops_answering_is_replaced_and_follows_afterwards() {
+    // Long enough for an election on a busy machine.
+    stall_the_leader(Duration::from_secs(8));
+}
+
+#[test]
+fn a_leader_that_stops_answering_is_replaced_within_two_seconds() {
+    let gap = stall_the_leader(Duration::from_secs(3));
+    assert!(gap < Duration::from_secs(2), "another leads after {gap:?}");
+}
+
+/// Returns how long it took until another replica led.
+fn stall_the_leader(pause: Duration) -> Duration {
     let cluster = Cluster::start();
     cluster.propose("before");
     let leader = cluster.leader();
     let term = cluster.term();
     let stalled_at = Instant::now();
-    cluster.stall(leader, Duration::from_secs(3));
+    cluster.stall(leader, pause);
     let others: Vec<_> = cluster.running().into_iter().filter(|at| *at != leader).collect();
     cluster.wait_for("another leader", || {
         others.iter().any(|at| cluster.group(*at).leadership().borrow().is_leader_ready).then_some(())
     });
-    eprintln!("gap after a stall: {} ms", stalled_at.elapsed().as_millis());
-    assert!(stalled_at.elapsed() < Duration::from_secs(2));
+    let gap = stalled_at.elapsed();
     cluster.wait_for("the old leader to follow", || {
         let now = *cluster.group(leader).leadership().borrow();
         (now.term > term && now.leader.is_some_and(|now| now != cluster.replicas[leader].node)).then_some(())
     });
     cluster.propose("after");
     assert_eq!(cluster.converge().commands.len(), 2);
+    gap
 }
 
 #[test]
