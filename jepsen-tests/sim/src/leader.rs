@@ -30,7 +30,7 @@ use ledgermq_broker::execution::{
 };
 use ledgermq_broker::metrics::Metrics;
 use ledgermq_common::clock::{Clock, SteppedClock};
-use ledgermq_common::{ConsumerGroupName, FeatureLevel, GroupName, PhysicalOffset, TopicName};
+use ledgermq_common::{ConsumerGroupName, FeatureLevel, GroupName, PhysicalOffset, TopicName, features};
 use ledgermq_edge::Edge;
 use ledgermq_edge::request::topology::{ClusterView, TopicKnowledge, Topology};
 use ledgermq_edge::request::wire::frame;
@@ -42,7 +42,8 @@ use ledgermq_peers::{ByteStream, Connect};
 use ledgermq_raft_store::Group;
 use ledgermq_raft_store::io::SimulatedDisk;
 use ledgermq_raft_store::store::ReadError;
-use ledgermq_state::{BrokerState, Roster, RosterNode};
+use ledgermq_state::command::{Fence, OperationStep, Subject};
+use ledgermq_state::{BrokerState, Command, Roster, RosterNode, TopicId};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
@@ -113,6 +114,9 @@ impl Leader {
         background::start(Simulation::OneGroup, &hosted, edge);
         if let Some(behind) = plan.level_rises_behind {
             tokio::spawn(raise_feature_level(Arc::downgrade(&hosted), behind));
+        }
+        if plan.log_bytes_max.is_some() {
+            tokio::spawn(stamp_topics(Arc::downgrade(&hosted)));
         }
         Self { hosted, executor, oracle, disk, node, _stopping: stopping }
     }
@@ -218,6 +222,28 @@ async fn raise_feature_level(hosted: Weak<HostedGroup>, behind: u64) {
         if applied >= behind && hosted.leads() {
             // It may fail for a good reason; the next leader does it.
             drop(hosted.raise_feature_level(FeatureLevel::NEWEST).await);
+        }
+        drop(hosted);
+        tokio::time::sleep(LEVEL_LOOK).await;
+    }
+}
+
+/// Stands in for the import into the directory. Until a topic is stamped, a leader must assume that it has readers in
+/// other broker groups, and stores the resend of a deleted message although that was consumed.
+async fn stamp_topics(hosted: Weak<HostedGroup>) {
+    while let Some(hosted) = hosted.upgrade() {
+        let (state, may_stamp) =
+            (hosted.state(), hosted.leads() && hosted.state().feature_level() >= features::DIRECTORY);
+        let unstamped = state.unstamped_topics(TopicId(0)).filter(|_| may_stamp);
+        for topic in unstamped.into_iter().flat_map(|(_, names)| names) {
+            let operation = state.last_command().map_or(0, |last| last.index.get());
+            let (subject, groups) = (Subject { topic, ..Subject::default() }, vec![hosted.id().get()]);
+            let step = OperationStep {
+                fence: Fence { operation, step: 1, subject, groups, ..Fence::default() },
+                command: None,
+            };
+            // It may fail for a good reason; the next round repeats it.
+            drop(hosted.propose(Command::OperationStep(step).encode(state.now())).await);
         }
         drop(hosted);
         tokio::time::sleep(LEVEL_LOOK).await;

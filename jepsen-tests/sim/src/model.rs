@@ -31,7 +31,7 @@ use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_state::command::AppendedMessage;
 use ledgermq_state::{Answer, Command, Placed, Refusal, StoredMessage};
 
-use crate::names::Book;
+use crate::names::{Book, ORDERED_TOPIC};
 use crate::timers::{NowVisible, TimerModel};
 use crate::twins;
 use accounts::Accounts;
@@ -174,6 +174,14 @@ impl Model {
                 (self.accounts.records_ends, self.order.records_ends) = (records_ends, records_ends);
                 Ok(())
             }
+            (Command::OperationStep(step), Answer::ConfigSet(true)) => {
+                let topic = step.fence.subject.topic;
+                self.order.is_stamped |= topic == ORDERED_TOPIC;
+                self.accounts.stamped.extend(Book::ALL.into_iter().filter(|book| book.topic() == topic));
+                Ok(())
+            }
+            // A deposed leader's late stamp.
+            (Command::OperationStep(_), Answer::Refused(Refusal::StepSuperseded)) => Ok(()),
             // The consumer of the transfers checks what these entries amount to.
             (_, Answer::Coordinated(_) | Answer::Participated(_) | Answer::BatchesAppended(_)) => Ok(()),
             (Command::CarryRecords(_) | Command::CarryRetry(_), Answer::Carried(_))

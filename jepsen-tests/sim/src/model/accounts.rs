@@ -38,6 +38,8 @@ pub struct Accounts {
     mins: BTreeMap<(Book, QueueId), QueueOffset>,
     /// From feature level 5 on.
     pub(super) records_ends: bool,
+    /// Of the others, the leader does not know that they have no readers in other broker groups.
+    pub(super) stamped: BTreeSet<Book>,
     /// Who has received from a book or was reset in it.
     subscribed: BTreeSet<(ConsumerGroupId, Book)>,
     /// Expired places for which the state has recorded that every reader had consumed them.
@@ -349,7 +351,7 @@ impl Accounts {
                 return Err(format!("{} expires, and is not that old: {expire:?}", young.id));
             }
             for place in (before.get()..min.get()).map(|offset| (*queue, QueueOffset(offset))) {
-                if self.records_ends && self.is_consumed_by_all(book, place) {
+                if self.records_ends && self.stamped.contains(&book) && self.is_consumed_by_all(book, place) {
                     self.consumed.insert((book, place));
                 }
             }

@@ -65,6 +65,8 @@ pub struct Order {
     expired: BTreeMap<Place, bool>,
     /// From feature level 5 on, a consumed step does not count as expired.
     pub(super) records_ends: bool,
+    /// Until then, the leader does not know that the topic has no readers in other broker groups.
+    pub(super) is_stamped: bool,
     /// Then the leader cannot tell whether a step had ended as one of those letters.
     pub(super) have_letters_expired: bool,
     steps: BTreeMap<Place, Step>,
@@ -119,6 +121,7 @@ impl Default for Order {
             copies: BTreeMap::new(),
             expired: BTreeMap::new(),
             records_ends: false,
+            is_stamped: false,
             have_letters_expired: false,
             steps: BTreeMap::new(),
             deliveries: BTreeMap::new(),
@@ -248,7 +251,9 @@ impl Order {
                     let end = self.next_offset.get(queue).copied().unwrap_or(0);
                     for place in (0..(*min).min(end)).map(|offset| (*queue, QueueOffset(offset))) {
                         let is_consumed = self.deliveries.get(&place).is_some_and(|of| of.is_consumed);
-                        self.expired.entry(place).or_insert(self.records_ends && is_consumed);
+                        self.expired
+                            .entry(place)
+                            .or_insert(self.records_ends && self.is_stamped && is_consumed);
                         self.consume(place);
                     }
                 }
