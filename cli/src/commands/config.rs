@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand, ValueEnum};
 use ledgermq_broker::BrokerConfig;
 use ledgermq_common::config::{
-    KnownKey, Sources, defaults_as_toml, described_keys, known_keys, load, read_text, reference_as_markdown,
+    DescribedKey, KnownKey, Sources, defaults_as_toml, described_keys, known_keys, load, read_text,
+    reference_as_markdown,
 };
 use ledgermq_gateway::GatewayConfig;
 use ledgermq_nameserver::NameserverConfig;
@@ -114,12 +115,22 @@ pub fn reference() -> String {
          The gateway's environment variables begin with `{GATEWAY_ENV_PREFIX}__`.\n\
          {}",
         reference_as_markdown(&broker),
-        reference_as_markdown(&nameserver),
-        reference_as_markdown(&gateway_keys())
+        reference_as_markdown(&without_repeats(nameserver, &broker)),
+        reference_as_markdown(&without_repeats(gateway_keys(), &broker))
     )
 }
 
-fn gateway_keys() -> Vec<ledgermq_common::config::DescribedKey> {
+/// Refers to the broker's key where it has the same description.
+fn without_repeats(mut keys: Vec<DescribedKey>, broker: &[DescribedKey]) -> Vec<DescribedKey> {
+    for key in &mut keys {
+        if broker.iter().any(|of| of.key == key.key && of.meaning == key.meaning) {
+            "As for brokers.".clone_into(&mut key.meaning);
+        }
+    }
+    keys
+}
+
+fn gateway_keys() -> Vec<DescribedKey> {
     described_keys::<GatewayConfig>(&ledgermq_gateway::config::SOURCES, "GatewayConfig", GATEWAY_ENV_PREFIX)
 }
 
