@@ -106,14 +106,16 @@ async fn an_orderly_end_leaves_a_checkpoint_of_everything_applied() {
     let client = Client::connect(&node.client_addr()).await;
     client.send(message("orders", "id-1", "hello")).await;
     let hosted = node.hosted();
-    let (group, applied) = (hosted.id(), hosted.group().status().applied);
-    drop(hosted);
+    let group = hosted.id();
     let derived = node.config.storage.data_dir.join("groups").join(group.to_string()).join("derived");
     let cluster = tokio::task::spawn_blocking(move || {
         cluster.nodes[0].shut_down();
         cluster
     });
     let _cluster = cluster.await.expect("it ended");
+    // Only now, because background tasks propose entries until the end.
+    let applied = hosted.state().applied().map(|entry| entry.index);
+    drop(hosted);
 
     let config = StateConfig { group, directory: Some(derived), checkpoints: CheckpointMode::OnDemand };
     let kept = BrokerState::open(config, Arc::new(NobodyWaits)).expect("the directory is free").applied();
