@@ -4,16 +4,13 @@
 //! announcements, shutdown. What a request changes is applied by `ledgermq_state`, on every replica alike.
 
 mod admin;
-pub mod defects;
-pub mod execution;
 mod http;
-pub mod memory;
-pub mod metrics;
 pub mod offline;
 pub mod process;
 
 pub use config::BrokerConfig;
 pub use ledgermq_broker_config as config;
+pub use ledgermq_leader::{self as execution, defects, memory, metrics};
 pub use process::{Broker, BrokerAddrs, RunError, Stage, StartError, run, run_from};
 
 /// Whether the compiler has optimised the broker.

@@ -32,8 +32,9 @@ const ALLOWED: &str = "
     remoting-front: access common proto listener edge admin remoting;
     kafka-front: access common proto listener edge admin kafka records;
     broker-config: access common listener oidc peers schemas state edge grpc;
+    leader: access broker-config common monitoring proto filter raft-store records state edge admin;
     broker: broker-config backup records access common peers proto filter raft-store state listener edge admin grpc
-        http keda console kafka-front mqtt-front remoting remoting-front monitoring schemas;
+        http keda console kafka-front mqtt-front remoting remoting-front monitoring schemas leader;
     nameserver: common oidc peers proto listener edge admin grpc keda remoting-front monitoring;
     gateway: peers listener remoting monitoring;
     client: access common proto;
@@ -225,7 +226,7 @@ fn no_file_is_too_long() {
 #[test]
 fn nodes_reach_each_other_by_peer_tls_alone() {
     let mut files = Vec::new();
-    for crate_of_nodes in ["raft-store", "broker/edge", "broker/server", "nameserver"] {
+    for crate_of_nodes in ["raft-store", "broker/edge", "broker/leader", "broker/server", "nameserver"] {
         rust_files(&workspace_root().join(crate_of_nodes).join("src"), &mut files);
     }
     assert!(!files.is_empty());

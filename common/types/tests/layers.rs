@@ -49,8 +49,8 @@ fn generic_code_does_not_import_the_kafka_and_mqtt_modules() {
         ("broker/admin/src", "lib calls consumer_groups messages transactions roles monitoring/explain"),
         ("broker/state/src", "lib answer command/mod applied/mod applied/apply applied/record_batches"),
         (
-            "broker/server/src/execution",
-            "mod background operations hosted_group users histories removal/survey inspect/history inspect/partition_history inspect/stats",
+            "broker/leader/src",
+            "lib background operations hosted_group users histories removal/survey inspect/history inspect/partition_history inspect/stats",
         ),
     ] {
         for (file, code) in sources(folder) {

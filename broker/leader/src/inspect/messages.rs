@@ -1,0 +1,110 @@
+//! Pending timers, and the newest messages of a topic.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::recall_handle::RecallHandle;
+use ledgermq_common::{PhysicalOffset, QueueId};
+use ledgermq_edge::request::topic_not_found;
+use ledgermq_proto::admin as wire;
+use ledgermq_proto::admin::inspection::{ReadTimers, TimerKey};
+use ledgermq_proto::admin::query_messages_request::By;
+use ledgermq_state::{FoundRecord, PendingTimer};
+
+use super::selected_topic;
+use crate::message_query::{self, read_found};
+use crate::records::arrival;
+use crate::{Ended, HostedGroup};
+
+const TIMERS_PER_SCAN: usize = 4_096;
+/// A page of one topic ends early after this many scans.
+const SCANS_PER_PAGE_MAX: usize = 64;
+
+pub fn timers(hosted: &HostedGroup, request: &ReadTimers) -> Result<wire::Inspected, Ended> {
+    let only = selected_topic(hosted, &request.topic)?;
+    let mut page = wire::Inspected { total: hosted.state.timers_pending(), ..wire::Inspected::default() };
+    let key = |(at, id): (UnixMillis, PhysicalOffset)| TimerKey {
+        deliver_at_ms: at.get(),
+        physical_offset: id.get(),
+    };
+    let from = request.after.unwrap_or_default();
+    let mut after = (UnixMillis(from.deliver_at_ms), PhysicalOffset(from.physical_offset));
+    for _ in 0..SCANS_PER_PAGE_MAX {
+        let (timers, next) = hosted.state.timers_after(after, TIMERS_PER_SCAN);
+        for timer in timers.iter().filter(|timer| only.is_none_or(|only| only == timer.topic)) {
+            if page.timers.len() >= request.max as usize {
+                page.timers_read_to = Some(key(after));
+                return Ok(page);
+            }
+            page.timers.extend(describe(hosted, timer)?);
+            after = (timer.deliver_at, timer.id);
+        }
+        let Some(next) = next else { return Ok(page) };
+        after = next;
+    }
+    page.timers_read_to = Some(key(after));
+    Ok(page)
+}
+
+/// `None` if its topic was deleted, or it has just fired and expired.
+fn describe(hosted: &HostedGroup, timer: &PendingTimer) -> Result<Option<wire::Timer>, Ended> {
+    let Some(topic) = hosted.state.topic_by_id(timer.topic) else { return Ok(None) };
+    let record = FoundRecord::single(hosted.state.timer_place(timer.id), timer.record_bytes);
+    let Some(stored) = read_found(hosted, record)? else { return Ok(None) };
+    let handle = RecallHandle {
+        group: hosted.id,
+        topic_id: hosted.state.topic_of_recall_handle(topic.id, timer.id),
+        deliver_at: timer.deliver_at,
+        physical: timer.id,
+    };
+    Ok(Some(wire::Timer {
+        group: hosted.name.to_string(),
+        origin_topic: stored.dead_letter.as_ref().map_or(&topic.name, |retry| &retry.topic_name).clone(),
+        topic: topic.name,
+        deliver_at_ms: timer.deliver_at.get(),
+        message_id: stored.id,
+        tag: stored.properties.tag,
+        keys: stored.properties.keys,
+        body_bytes: u32::try_from(stored.body.len()).unwrap_or(u32::MAX),
+        born_ms: stored.born_at.get(),
+        recall_handle: if stored.dead_letter.is_none() { handle.encode() } else { String::new() },
+        physical_offset: timer.id.get(),
+    }))
+}
+
+pub fn newest(
+    hosted: &HostedGroup,
+    request: &wire::ListNewestMessagesRequest,
+) -> Result<wire::QueryMessagesResponse, Ended> {
+    let state = &hosted.state;
+    let topic = state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
+    let newest_of = |queues: Vec<QueueId>, each: u32| {
+        let entries = queues.into_iter().flat_map(|queue| {
+            let entries = state.last_messages(topic.id, queue, each).into_iter();
+            entries.map(move |(offset, entry)| (arrival(hosted, entry), queue, offset))
+        });
+        let mut entries: Vec<_> = entries.collect();
+        entries.sort_unstable_by_key(|entry| Reverse(*entry));
+        entries.into_iter().take(request.max as usize).map(|(_, queue, offset)| (queue, offset.get()))
+    };
+    // Only the queues whose last messages are the newest can have any of the newest messages.
+    let candidates =
+        newest_of((0..topic.settings.queues).map(QueueId).collect(), 1).map(|(queue, _)| queue).collect();
+    let mut page = wire::QueryMessagesResponse::default();
+    for (queue, offset) in newest_of(candidates, request.max) {
+        let query = wire::QueryMessagesRequest {
+            topic: request.topic.clone(),
+            by: Some(By::Place(wire::Place { group: String::new(), queue: queue.get(), offset })),
+            with_body: true,
+            ..wire::QueryMessagesRequest::default()
+        };
+        for mut message in message_query::query(hosted, &query)?.messages {
+            // A copy, so that the page does not hold whole bodies.
+            let start = message.body.get(..request.body_bytes_max as usize).unwrap_or(&message.body);
+            message.body = Bytes::copy_from_slice(start);
+            page.messages.push(message);
+        }
+    }
+    Ok(page)
+}

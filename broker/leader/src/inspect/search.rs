@@ -1,0 +1,239 @@
+//! One step of a search in bodies, and the count of the messages in a range of time.
+//!
+//! A step reads what a consumer would get, queue by queue, and keeps nothing for the next step. It holds one record at
+//! a time, and opens batches without the cache, which is for consumers.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ledgermq_common::QueueId;
+use ledgermq_common::body::{CONTENT_BYTES_MAX, content};
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_edge::request::{Refused, topic_not_found};
+use ledgermq_proto::admin as wire;
+use ledgermq_proto::admin::queried_message::Origin;
+use ledgermq_state::{IndexEntry, Isolation, OpenedBatch, Span, SpanContent, StoredMessage, TopicView};
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::pattern::Pattern;
+use crate::HostedGroup;
+use crate::message_query::holds_references;
+use crate::records::{origin_of, read_batch, read_record};
+
+/// A step ends after the record during which this time has passed.
+const STEP: Duration = Duration::from_millis(250);
+const SPANS_PER_READ: usize = 256;
+const BODY_SHOWN_BYTES: usize = 512;
+/// A step ends when its matches are larger.
+const MATCHES_BYTES_MAX: usize = 1024 * 1024;
+const EXPIRED: &str = "it expired during the search";
+
+pub fn count(
+    hosted: &HostedGroup,
+    request: &wire::ShowMessageCountRequest,
+) -> Result<wire::MessageCount, Refused> {
+    let topic = hosted.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
+    let to_ms = if request.to_ms == 0 { hosted.now().get() + 1 } else { request.to_ms };
+    let ranges =
+        queues(hosted, &topic, 0).map(|queue| offsets(hosted, &topic, queue, request.from_ms..to_ms));
+    Ok(wire::MessageCount { messages: ranges.map(|range| range.end - range.start).sum(), to_ms })
+}
+
+pub fn scan(hosted: &HostedGroup, request: &wire::ScanBodies) -> Result<wire::ScannedBodies, Refused> {
+    let topic = hosted.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
+    let mut step = Step {
+        hosted,
+        topic: &topic,
+        pattern: Pattern::new(&request.text, &request.field),
+        ends: Instant::now() + STEP,
+        // A Deny rule may hide a retry or a dead letter, and then the cursor must not tell that it matched.
+        messages_left: request.max_searched.min(if holds_references(&topic) {
+            request.max
+        } else {
+            u32::MAX
+        }),
+        matches_max: request.max as usize,
+        matches_bytes: 0,
+        queue: QueueId(request.queue),
+        result: wire::ScannedBodies::default(),
+    };
+    for queue in queues(hosted, &topic, request.queue) {
+        let Range { mut start, end } = offsets(hosted, &topic, queue, request.from_ms..request.to_ms);
+        if queue.get() == request.queue {
+            start = request.offset.clamp(start, end);
+        }
+        step.queue = queue;
+        let is_late = queue.get() != request.queue && step.is_over();
+        let stopped = if is_late { Some(start) } else { step.read_queue(start..end) };
+        step.result.searched += stopped.unwrap_or(end) - start;
+        if let Some(offset) = stopped {
+            step.result.next = Some(step.place(offset));
+            break;
+        }
+    }
+    Ok(step.result)
+}
+
+/// The queues of a topic from `first` on, followed by those of its lite topics.
+pub(super) fn queues<'a>(
+    hosted: &'a HostedGroup,
+    topic: &'a TopicView,
+    first: u32,
+) -> impl Iterator<Item = QueueId> + 'a {
+    let at_or_after = move |queue: u32| match queue < topic.settings.queues {
+        true => Some(QueueId(queue)),
+        false => hosted.state.lite_topics(topic.id, QueueId(queue), 1).0.first().map(|lite| lite.queue),
+    };
+    std::iter::successors(at_or_after(first), move |queue| at_or_after(queue.get().checked_add(1)?))
+}
+
+fn offsets(hosted: &HostedGroup, topic: &TopicView, queue: QueueId, stored_ms: Range<u64>) -> Range<u64> {
+    let at = |ms| hosted.state.offset_at(topic.id, queue, UnixMillis(ms)).map_or(0, |offset| offset.get());
+    let start = at(stored_ms.start);
+    start..at(stored_ms.end).max(start)
+}
+
+struct Step<'a> {
+    hosted: &'a HostedGroup,
+    topic: &'a TopicView,
+    pattern: Pattern<'a>,
+    ends: Instant,
+    messages_left: u32,
+    matches_max: usize,
+    matches_bytes: usize,
+    queue: QueueId,
+    result: wire::ScannedBodies,
+}
+
+impl Step<'_> {
+    fn is_full(&self) -> bool {
+        self.messages_left == 0
+            || self.result.messages.len() >= self.matches_max
+            || self.matches_bytes >= MATCHES_BYTES_MAX
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_full() || Instant::now() >= self.ends
+    }
+
+    fn place(&self, offset: u64) -> wire::Place {
+        wire::Place { group: self.hosted.name.to_string(), queue: self.queue.get(), offset }
+    }
+
+    /// Returns the offset at which the step is over, unless that is the end of `offsets`.
+    fn read_queue(&mut self, offsets: Range<u64>) -> Option<u64> {
+        let (state, Range { start: mut at, end }) = (&self.hosted.state, offsets);
+        let stable_end = state.queue_bounds(self.topic.id, self.queue)?.stable_end.clamp(at, end);
+        while at < stable_end {
+            let (spans, next) =
+                state.spans(self.topic.id, self.queue, at..stable_end, SPANS_PER_READ, Isolation::Committed);
+            if next <= at {
+                break;
+            }
+            for span in spans {
+                let reached = self.read_span(span);
+                if self.is_over() && reached < end {
+                    return Some(reached);
+                }
+            }
+            at = next;
+            if self.is_over() && at < end {
+                return Some(at);
+            }
+        }
+        if stable_end < end {
+            self.unread(
+                stable_end,
+                end - stable_end,
+                "a transaction is open; search again when it has ended",
+            );
+        }
+        None
+    }
+
+    /// Returns the offset after the last message that it has read.
+    fn read_span(&mut self, span: Span) -> u64 {
+        let batch = matches!(span.content, SpanContent::Batch { .. }).then(|| self.open(&span));
+        for (offset, entry) in span.entries() {
+            if self.is_full() {
+                return offset;
+            }
+            self.messages_left -= 1;
+            if self.result.first.is_none() {
+                self.result.first = Some(self.place(offset));
+            }
+            let found = match &batch {
+                Some(Ok(batch)) => self.find_in_batch(batch, offset, entry),
+                Some(Err(reason)) => Err(reason.clone()),
+                None => self.find_single(entry),
+            };
+            match found {
+                Ok(Some(stored)) => self.push(stored, offset, entry),
+                Ok(None) => {}
+                Err(reason) => self.unread(offset, 1, &reason),
+            }
+        }
+        span.end()
+    }
+
+    fn open(&self, span: &Span) -> Result<OpenedBatch, String> {
+        let record =
+            read_batch(self.hosted, span.physical, span.record_bytes).map_err(|error| error.message)?;
+        record.ok_or(EXPIRED)?.open().map_err(|error| error.to_string())
+    }
+
+    fn find_in_batch(
+        &self,
+        batch: &OpenedBatch,
+        offset: u64,
+        entry: IndexEntry,
+    ) -> Result<Option<StoredMessage>, String> {
+        let position = entry.in_batch.map_or(0, |in_batch| in_batch.position);
+        let record = batch.record(position).ok_or("its batch has too few messages")?;
+        if !self.pattern.matches(record.value.unwrap_or_default())? {
+            return Ok(None);
+        }
+        let group = self.hosted.state.group_of_place(self.hosted.id, batch.topic, batch.queue, offset);
+        Ok(batch.message(position, group, offset, entry.stored_at))
+    }
+
+    /// The message has its decompressed body.
+    fn find_single(&self, entry: IndexEntry) -> Result<Option<StoredMessage>, String> {
+        let stored = read_record(self.hosted, entry).map_err(|error| error.message)?.ok_or(EXPIRED)?;
+        let body = content(&stored.body, stored.body_encoding).ok_or_else(|| {
+            format!("the compressed body is damaged, or holds more than {CONTENT_BYTES_MAX} bytes")
+        })?;
+        Ok(self.pattern.matches(&body)?.then_some(StoredMessage { body, ..stored }))
+    }
+
+    fn push(&mut self, stored: StoredMessage, offset: u64, entry: IndexEntry) {
+        let message = wire::QueriedMessage {
+            group: self.hosted.name.to_string(),
+            topic: self.topic.name.clone(),
+            queue: self.queue.get(),
+            offset: Some(offset),
+            physical_offset: origin_of(self.hosted, entry).unwrap_or(entry.address()).get(),
+            stored_ms: Some(entry.stored_at.get()),
+            born_ms: stored.born_at.get(),
+            message_id: stored.id,
+            tag: stored.properties.tag,
+            keys: stored.properties.keys,
+            body_bytes: u32::try_from(stored.body.len()).unwrap_or(u32::MAX),
+            // A copy, so that the page does not hold whole batches.
+            body: Bytes::copy_from_slice(stored.body.get(..BODY_SHOWN_BYTES).unwrap_or(&stored.body)),
+            origin: stored.dead_letter.map(|from| Origin { topic: from.topic_name, attempts: from.attempts }),
+            ..wire::QueriedMessage::default()
+        };
+        self.matches_bytes += message.encoded_len();
+        self.result.messages.push(message);
+    }
+
+    fn unread(&mut self, offset: u64, count: u64, reason: &str) {
+        if self.result.unread == 0 {
+            self.result.unread_reason = format!("{}:{}:{offset}: {reason}", self.hosted.name, self.queue);
+        }
+        self.result.unread += count;
+    }
+}

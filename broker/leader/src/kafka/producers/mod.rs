@@ -1,0 +1,138 @@
+//! Producer ids and the transactions of record batches, on the leaders of the coordinator and the participants.
+//!
+//! Apply makes every decision. [`wire`] converts requests and results, and [`sweep`] ends the transactions that
+//! their producers have abandoned.
+
+mod sweep;
+mod wire;
+
+use ledgermq_common::QueueId;
+use ledgermq_edge::kafka::producers::{ListProducers, ProducerReply, ProducerRequest};
+use ledgermq_edge::request::{Code, GroupResponse, Refused, topic_not_found};
+use ledgermq_proto::forward as pb;
+use ledgermq_state::command::{Marker, TransactionSerial};
+use ledgermq_state::{Answer, Command, CoordinatorOutcome, ParticipantOutcome, ProducerRejection};
+
+pub use self::sweep::sweep_transactions;
+use crate::hosted_group::{Ended, HostedGroup, unexpected};
+
+const LOG_TARGET: &str = log_target!("kafka::producers");
+
+const IDS_PER_PAGE: usize = 1_000;
+/// The producers of one queue that a response lists.
+const LISTED_PRODUCERS_MAX: usize = 50_000;
+
+pub(crate) async fn execute(hosted: &HostedGroup, request: &ProducerRequest) -> Result<GroupResponse, Ended> {
+    let reply = |reply| Ok(GroupResponse::Producer(reply));
+    let command = match request {
+        ProducerRequest::Init(init) => Command::InitProducer(wire::read_init(init)?),
+        ProducerRequest::Extend(extend) => Command::ExtendTransaction(wire::read_extend(extend)?),
+        ProducerRequest::AddOffsets(add) => Command::AddTransactionOffsets(wire::read_add_offsets(add)?),
+        ProducerRequest::Decide(decide) => Command::DecideTransaction(wire::read_decide(decide)?),
+        ProducerRequest::EndEpoch(decide) => Command::EndEpoch(wire::read_decide(decide)?),
+        ProducerRequest::Complete(serial) => {
+            Command::CompleteTransaction(TransactionSerial { serial: *serial })
+        }
+        ProducerRequest::FindSerial(name) => {
+            return reply(ProducerReply::Serial(hosted.state.transaction_serial(name).unwrap_or(0)));
+        }
+        ProducerRequest::IsLive(serial) => {
+            return reply(ProducerReply::IsLive(hosted.state.is_transaction_live(*serial)));
+        }
+        ProducerRequest::Describe(name) => {
+            let ids = hosted.state.transactional_id(name).map(wire::write_id).into_iter().collect();
+            return reply(ProducerReply::TransactionalIds(pb::TransactionalIds { ids, has_more: false }));
+        }
+        ProducerRequest::ListAfter(after) => {
+            let page = hosted.state.transactional_ids(after, IDS_PER_PAGE);
+            let (has_more, ids) =
+                (page.len() == IDS_PER_PAGE, page.into_iter().map(wire::write_id).collect());
+            return reply(ProducerReply::TransactionalIds(pb::TransactionalIds { ids, has_more }));
+        }
+        ProducerRequest::ListProducers(list) => return reply(list_producers(hosted, list)?),
+        ProducerRequest::Open(open) => {
+            let begin = wire::read_open(open)?;
+            // Each further partition of a transaction repeats this step.
+            if !hosted.state.has_begun_transaction(&begin) {
+                participate(hosted, Command::BeginTransaction(begin)).await?;
+            }
+            return Ok(GroupResponse::Done);
+        }
+        ProducerRequest::WriteMarkers(markers) => {
+            participate(hosted, Command::WriteMarkers(wire::read_markers(markers)?)).await?;
+            return Ok(GroupResponse::Done);
+        }
+    };
+    let outcome = coordinate(hosted, command).await?;
+    if outcome == CoordinatorOutcome::Rejected(ProducerRejection::Full) {
+        tracing::warn!(target: LOG_TARGET, group = %hosted.name, "open transactions have reached their limit of memory; producers wait");
+    }
+    Ok(wire::write_outcome(outcome).map_or(GroupResponse::Done, GroupResponse::Producer))
+}
+
+/// Whether the response is read from the state and must be current.
+pub(crate) fn is_read_only(request: &ProducerRequest) -> bool {
+    use ProducerRequest::{Describe, IsLive, ListAfter, ListProducers};
+    matches!(request, IsLive(_) | Describe(_) | ListAfter(_) | ListProducers(_))
+}
+
+pub(crate) fn name_of(request: &ProducerRequest) -> &'static str {
+    match request {
+        ProducerRequest::Init(_) => "init_producer",
+        ProducerRequest::Extend(_) => "extend_transaction",
+        ProducerRequest::AddOffsets(_) => "add_transaction_offsets",
+        ProducerRequest::Decide(_) | ProducerRequest::EndEpoch(_) => "decide_transaction",
+        ProducerRequest::Complete(_) => "complete_transaction",
+        ProducerRequest::Open(_) => "open_transaction",
+        ProducerRequest::WriteMarkers(_) => "write_markers",
+        ProducerRequest::FindSerial(_)
+        | ProducerRequest::IsLive(_)
+        | ProducerRequest::Describe(_)
+        | ProducerRequest::ListAfter(_)
+        | ProducerRequest::ListProducers(_) => "describe_producers",
+    }
+}
+
+async fn coordinate(hosted: &HostedGroup, command: Command) -> Result<CoordinatorOutcome, Ended> {
+    match hosted.propose(command.encode(hosted.now())).await? {
+        Answer::Coordinated(outcome) => Ok(outcome),
+        other => Err(unexpected("a command of the transaction coordinator", &other)),
+    }
+}
+
+/// Applies a step of a transaction, after aborting an orphaned one of the same producer.
+async fn participate(hosted: &HostedGroup, step: Command) -> Result<(), Ended> {
+    while let ParticipantOutcome::Orphan(abort) = propose_step(hosted, &step).await? {
+        abort_orphan(hosted, abort).await?;
+    }
+    Ok(())
+}
+
+async fn abort_orphan(hosted: &HostedGroup, abort: Marker) -> Result<(), Ended> {
+    propose_step(hosted, &Command::WriteMarkers(abort)).await?;
+    tracing::warn!(
+        target: LOG_TARGET,
+        group = %hosted.name,
+        producer = abort.producer.producer,
+        "aborted an open transaction that the coordinator does not know, as happens after a restore from a backup"
+    );
+    Ok(())
+}
+
+async fn propose_step(hosted: &HostedGroup, step: &Command) -> Result<ParticipantOutcome, Ended> {
+    match hosted.propose(step.encode(hosted.now())).await? {
+        Answer::Participated(outcome) => Ok(outcome),
+        other => Err(unexpected("a step of a transaction", &other)),
+    }
+}
+
+fn list_producers(hosted: &HostedGroup, list: &ListProducers) -> Result<ProducerReply, Refused> {
+    let topic = hosted.state.topic(&list.topic).ok_or_else(|| topic_not_found(&list.topic))?;
+    let active = hosted.state.active_producers(topic.id, QueueId(list.queue), LISTED_PRODUCERS_MAX + 1);
+    if active.len() > LISTED_PRODUCERS_MAX {
+        let why = format!("the queue has more than the {LISTED_PRODUCERS_MAX} producers that can be listed");
+        return Err(Refused::new(Code::PayloadTooLarge, why));
+    }
+    let producers = active.into_iter().map(wire::write_active).collect();
+    Ok(ProducerReply::Producers(pb::ActiveProducers { producers }))
+}

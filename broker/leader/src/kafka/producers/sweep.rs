@@ -1,0 +1,87 @@
+//! Ends the transactions that their producers have abandoned, so that none holds back consumers for ever.
+//!
+//! | The leader's state has | Action |
+//! |---|---|
+//! | an open transaction beyond its timeout | abort it, and end its producer's epoch |
+//! | a decision that has not completed | write the markers, and complete it |
+//! | a participation beyond its timeout | abort it if the coordinator does not know it |
+//!
+//! The leader acts on its applied state alone, so the next leader continues where this one stopped.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use ledgermq_edge::Edge;
+use ledgermq_edge::kafka::producers::ProducerRequest;
+use ledgermq_edge::request::CallContext;
+use ledgermq_state::command::{Marker, TransactionSerial};
+use ledgermq_state::{Command, CoordinatorOutcome, DecidedTransaction, DueTransaction};
+
+use super::{abort_orphan, coordinate, participate, wire};
+use crate::hosted_group::{Ended, HostedGroup};
+
+const LOG_TARGET: &str = log_target!("kafka::producers::sweep");
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The node that took the client's request has this long to complete a decision.
+const GRACE_MS: u64 = 1_000;
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const TRANSACTIONS_IN_FLIGHT_MAX: usize = 256;
+
+pub async fn sweep_transactions(hosted: Weak<HostedGroup>, edge: Edge) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(hosted) = hosted.upgrade() else { return };
+        if hosted.leads() && !hosted.holds_requests() {
+            let due = hosted.state.abandoned_transactions(hosted.now(), GRACE_MS);
+            stream::iter(due)
+                .for_each_concurrent(TRANSACTIONS_IN_FLIGHT_MAX, |due| end(&hosted, &edge, due))
+                .await;
+        }
+    }
+}
+
+async fn end(hosted: &HostedGroup, edge: &Edge, due: DueTransaction) {
+    let ended = match due {
+        DueTransaction::TimedOut { serial } => time_out(hosted, edge, serial).await,
+        DueTransaction::Decided(decided) => finish(hosted, edge, decided).await,
+        DueTransaction::Overdue(abort) => abort_if_unknown(hosted, edge, abort).await,
+    };
+    if let Err(why) = ended {
+        tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?why, "failed to end an abandoned transaction; will retry");
+    }
+}
+
+async fn time_out(hosted: &HostedGroup, edge: &Edge, serial: u64) -> Result<(), Ended> {
+    let time_out = Command::TimeOutTransaction(TransactionSerial { serial });
+    let CoordinatorOutcome::Decided(decided) = coordinate(hosted, time_out).await? else { return Ok(()) };
+    let producer = decided.marker.producer.producer;
+    tracing::info!(target: LOG_TARGET, group = %hosted.name, producer, "aborting a transaction that has exceeded its timeout");
+    finish(hosted, edge, decided).await
+}
+
+async fn finish(hosted: &HostedGroup, edge: &Edge, decided: DecidedTransaction) -> Result<(), Ended> {
+    let DecidedTransaction { marker, participants: mut others } = decided;
+    if let Some(position) = others.iter().position(|group| group == hosted.name.as_str()) {
+        others.remove(position);
+        participate(hosted, Command::WriteMarkers(marker)).await?;
+    }
+    let markers = ProducerRequest::WriteMarkers(wire::write_markers(marker));
+    edge.kafka().tell_participants(&CallContext::internal(STEP_TIMEOUT), &others, markers).await?;
+    coordinate(hosted, Command::CompleteTransaction(TransactionSerial { serial: marker.serial }))
+        .await
+        .map(drop)
+}
+
+/// The coordinator completes a transaction only after its markers are written. So if it does not know this one,
+/// either the markers have just arrived and the abort has no effect, or they never will.
+async fn abort_if_unknown(hosted: &HostedGroup, edge: &Edge, abort: Marker) -> Result<(), Ended> {
+    let is_live = hosted.state.is_transaction_live(abort.serial)
+        || edge.kafka().is_transaction_live(&CallContext::internal(STEP_TIMEOUT), abort.serial).await?;
+    if is_live || !hosted.state.is_transaction_open(abort) {
+        Ok(())
+    } else {
+        abort_orphan(hosted, abort).await
+    }
+}
