@@ -6,5 +6,5 @@ export default [
   { files: ["broker/console/assets/*.js"], languageOptions: { globals: globals.browser } },
   { files: ["jepsen-tests/**"], languageOptions: { globals: globals.node } },
   // The browser tests contain functions that run in the page.
-  { files: ["jepsen-tests/console/**"], languageOptions: { globals: globals.browser } },
+  { files: ["jepsen-tests/operations/console/**"], languageOptions: { globals: globals.browser } },
 ];

@@ -103,7 +103,7 @@ NOT_IN_GATE = {
         "needs root for mounts": [
             "broker/server/broker::full_disk",
             "broker/state/ledgermq_state::tests::full_disk::a_checkpoint_without_room_leaves_the_one_before_and_the_next_one_has_everything",
-            "jepsen-tests/faultfs/mounted",
+            "jepsen-tests/faults/faultfs/mounted",
         ],
         "waits minutes for a timer that must outlive its segment": ["broker/server/broker::retention"],
         "searches for faults for minutes, or with its own random seeds": ["jepsen-tests/stored::damage"],
@@ -123,7 +123,7 @@ NOT_IN_GATE = {
         ],
     },
     "chaos": {
-        "needs root for network namespaces": ["jepsen-tests/faultnet/namespaces"],
+        "needs root for network namespaces": ["jepsen-tests/faults/faultnet/namespaces"],
         "restarts a node twice for each configuration key": ["jepsen-tests/operation::mistakes::sweep_*"],
         "searches for faults for minutes, or with its own random seeds": [
             "jepsen-tests/chaos",
@@ -147,7 +147,7 @@ CPU_BOUND = [
     "broker/state",
     "cli/migration",
     "doc",
-    "jepsen-tests/checkers",
+    "jepsen-tests/harness/checkers",
     "jepsen-tests/fuzz",
     "jepsen-tests/sim",
     "raft-store/group::elections",

@@ -10,22 +10,22 @@ fn main() -> anyhow::Result<()> {
             .into_iter()
             .try_for_each(|it| released::binary(it).map(drop));
     }
-    for folder in ["python", "python4", "kafka/python", "mqtt"] {
+    for folder in ["clients/grpc/python", "clients/remoting/python", "clients/kafka/python", "clients/mqtt"] {
         python(folder)?;
     }
-    node("node", "sdk.js")?;
-    node("node4", "remoting.js")?;
-    node("console", "journeys.js")?;
-    node("console", "sign_on.js")?;
-    node("frameworks/node", "spanning_sends.js")?;
-    node("mqtt", "websocket.js")?;
-    go("go", &["main.go", "push.go"])?;
-    go("go4", &["main.go"])?;
-    go("keda", &["main.go"])?;
-    jars("java", "5.0.4")?;
-    jars("java", "5.2.0")?;
-    jars("java4", "4.9.8")?;
-    jars("java4", "5.5.0")?;
-    jars("rocketmq", "5.5.0")?;
+    node("clients/grpc/node", "sdk.js")?;
+    node("clients/remoting/node", "remoting.js")?;
+    node("operations/console", "journeys.js")?;
+    node("operations/console", "sign_on.js")?;
+    node("clients/frameworks/node", "spanning_sends.js")?;
+    node("clients/mqtt", "websocket.js")?;
+    go("clients/grpc/go", &["main.go", "push.go"])?;
+    go("clients/remoting/go", &["main.go"])?;
+    go("operations/keda", &["main.go"])?;
+    jars("clients/grpc/java", "5.0.4")?;
+    jars("clients/grpc/java", "5.2.0")?;
+    jars("clients/remoting/java", "4.9.8")?;
+    jars("clients/remoting/java", "5.5.0")?;
+    jars("clients/apache-rocketmq", "5.5.0")?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::installation;
 
 /// The folder with the programs and `requirements.txt`.
 pub fn programs() -> PathBuf {
-    installation::folder("python")
+    installation::folder("clients/grpc/python")
 }
 
 /// The interpreter of the SDK's environment. `None` where the machine has no Python and nothing
@@ -22,7 +22,7 @@ pub fn interpreter() -> Result<Option<PathBuf>> {
 }
 
 fn make_environment() -> Result<Option<PathBuf>> {
-    let interpreter = installation::python("python")?;
+    let interpreter = installation::python("clients/grpc/python")?;
     ensure!(
         interpreter.is_some() || std::env::var_os("CI").is_none_or(|value| value != "true"),
         "python3 is missing, and CI=true forbids skipping the Python SDK"

@@ -42,7 +42,7 @@ pub struct LoadPlan {
 }
 
 impl RecordedProcess {
-    /// The steady load of `python/load.py`.
+    /// The steady load of `clients/grpc/python/load.py`.
     pub fn python_load(interpreter: &std::path::Path, plan: &LoadPlan) -> Result<Self> {
         let (producers, pause_ms) = (plan.producers.to_string(), plan.pause_ms.to_string());
         let arguments = [
@@ -56,7 +56,7 @@ impl RecordedProcess {
         Self::python(interpreter, "load.py", arguments.as_flattened(), &plan.stderr)
     }
 
-    /// A program below `python/`.
+    /// A program below `clients/grpc/python/`.
     pub fn python(
         interpreter: &std::path::Path,
         program: &str,

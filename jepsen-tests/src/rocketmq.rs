@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::installation;
 
+const FOLDER: &str = "clients/apache-rocketmq";
 const STARTS_WITHIN: Duration = Duration::from_secs(180);
 
 /// Dropping it stops the server and deletes its data.
@@ -27,11 +28,11 @@ impl RocketMq {
     /// Starts `release` (`4.9.7` or `5.5.0`) with default settings plus the broker `settings`, each `key=value`.
     /// Blocks until the broker has started. Returns `None` where the machine lacks Java or Maven.
     pub fn start(release: &str, settings: &[&str]) -> Result<Option<Self>> {
-        let Some(jars) = installation::jars("rocketmq", release)? else { return Ok(None) };
-        let classes = installation::classes("rocketmq", &jars, &["Server"])?;
+        let Some(jars) = installation::jars(FOLDER, release)? else { return Ok(None) };
+        let classes = installation::classes(FOLDER, &jars, &["Server"])?;
         let data = tempfile::tempdir()?;
         let mut child = Command::new("java")
-            .arg(format!("@{}", installation::folder("rocketmq").join("java.options").display()))
+            .arg(format!("@{}", installation::folder(FOLDER).join("java.options").display()))
             .args(["-cp", &format!("{}:{}/*", classes.display(), jars.display()), "Server"])
             .arg(data.path())
             .args(settings)

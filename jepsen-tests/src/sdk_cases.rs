@@ -68,8 +68,12 @@ pub fn python() -> Made {
 
 /// The first of the classes, with the others and this version of the SDK.
 pub fn java(name: &'static str, version: &str, classes: &[&str]) -> Made {
-    let Some(jars) = installation::jars("java", version)? else { return Ok(None) };
-    let path = format!("{}:{}/*", installation::classes("java", &jars, classes)?.display(), jars.display());
+    let Some(jars) = installation::jars("clients/grpc/java", version)? else { return Ok(None) };
+    let path = format!(
+        "{}:{}/*",
+        installation::classes("clients/grpc/java", &jars, classes)?.display(),
+        jars.display()
+    );
     let main = classes.first().context("a class")?;
     Ok(Some(SdkProgram { name, command: java_command(&["-cp", &path, main]) }))
 }
@@ -80,20 +84,20 @@ fn java_command(arguments: &[&str]) -> Vec<PathBuf> {
 
 /// The client for C++ with what Python puts around it.
 pub fn python_4() -> Made {
-    let Some(python) = installation::python("python4")? else { return Ok(None) };
+    let Some(python) = installation::python("clients/remoting/python")? else { return Ok(None) };
     // It logs to the home of whoever runs this.
     let home = python.ancestors().nth(2).context("a folder")?;
     let home = format!("HOME={}", home.display());
-    let program = installation::folder("python4").join("remoting.py");
+    let program = installation::folder("clients/remoting/python").join("remoting.py");
     Ok(Some(SdkProgram { name: "Python 0.4.4", command: vec!["env".into(), home.into(), python, program] }))
 }
 
 /// The tools of a release of RocketMQ, in a folder of jars, with the client that speaks the protocol of version 4.
 pub fn rocketmq_4(release: &str) -> Result<Option<PathBuf>> {
-    installation::jars("java4", release)
+    installation::jars("clients/remoting/java", release)
 }
 
-/// A program of `java4/` with the client that those tools bring. `topic` is its own.
+/// A program of `clients/remoting/java/` with the client that those tools bring. `topic` is its own.
 pub fn java_4(rocketmq_4: &Path, name: &'static str, class: &str, topic: &str) -> Result<SdkProgram> {
     let mut command = command_4(rocketmq_4, class)?;
     command.insert(1, format!("-Dname={topic}").into());
@@ -102,7 +106,7 @@ pub fn java_4(rocketmq_4: &Path, name: &'static str, class: &str, topic: &str) -
 
 fn command_4(rocketmq_4: &Path, class: &str) -> Result<Vec<PathBuf>> {
     let classes = installation::classes(
-        "java4",
+        "clients/remoting/java",
         rocketmq_4,
         &["Remoting", "Sharing", "Popping", "Order", "Case", "Commands"],
     )?;
@@ -110,7 +114,7 @@ fn command_4(rocketmq_4: &Path, class: &str) -> Result<Vec<PathBuf>> {
     // Otherwise they go to the home of whoever runs this.
     let logs = format!("-Duser.home={}", classes.display());
     // The tools look there for how they are to log, and do not start without.
-    let home = format!("-Drocketmq.home.dir={}", installation::folder("java4").display());
+    let home = format!("-Drocketmq.home.dir={}", installation::folder("clients/remoting/java").display());
     Ok(java_command(&[&logs, &home, "-cp", &path, class]))
 }
 

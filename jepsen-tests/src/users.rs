@@ -5,7 +5,7 @@ use ledgermq_client::Credentials;
 
 use crate::bed::Bed;
 
-/// That of `java4/conf/tools.yml`, too.
+/// That of `clients/remoting/java/conf/tools.yml`, too.
 pub fn administrator() -> Credentials {
     credentials("root", "the-root-of-all")
 }

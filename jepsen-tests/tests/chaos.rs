@@ -389,7 +389,7 @@ fn the_rust_sdk_loses_nothing_either() -> Result<()> {
 
 #[test]
 fn a_kafka_client_keeps_its_order_and_its_transfers_whole() -> Result<()> {
-    let Some(python) = ledgermq_jepsen_tests::installation::python("kafka/python")? else {
+    let Some(python) = ledgermq_jepsen_tests::installation::python("clients/kafka/python")? else {
         ensure!(std::env::var_os("CI").is_none(), "CI must have python3");
         return Ok(());
     };

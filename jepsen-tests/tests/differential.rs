@@ -1,5 +1,5 @@
 //! Compares LedgerMQ with the results that the same Java programs got from Apache RocketMQ 4.9.7 and 5.5.0.
-//! `differential/README.md` describes the cases, the recordings and the accepted differences.
+//! `clients/differential/README.md` describes the cases, the recordings and the accepted differences.
 
 use anyhow::{Context as _, Result, ensure};
 use ledgermq_cluster::Remoting;
@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_observe_what_they_observe_with_rocketmq() -> Result<()> {
-    if installation::lacks("differential", &["python3", "javac", "mvn"]) {
+    if installation::lacks("clients/differential", &["python3", "javac", "mvn"]) {
         return Ok(());
     }
     let bed = Bed::stable(|plan| {
@@ -18,7 +18,7 @@ async fn clients_observe_what_they_observe_with_rocketmq() -> Result<()> {
     })
     .await?;
     let output = Command::new("python3")
-        .arg(installation::folder("differential").join("suite.py"))
+        .arg(installation::folder("clients/differential").join("suite.py"))
         .args(["compare", "--name-server", &bed.cluster.nameserver_access_points()])
         .kill_on_drop(true)
         .output()

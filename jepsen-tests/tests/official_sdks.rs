@@ -1,8 +1,8 @@
 //! What users of the official SDKs for Node, Go, Java and Python met, each with the unmodified SDK against
 //! a cluster of real processes that asks for users. In the end its leader is killed, and all brokers are restarted
 //! in turn.
-//! The cases are in the programs: `node/`, `go/`, `java/`, `python/sdk.py`. Python through a kill is in
-//! `leader_faults`.
+//! The cases are in the programs: `node/`, `go/`, `java/` and `python/sdk.py` of `clients/grpc`. Python
+//! through a kill is in `leader_faults`.
 
 use std::time::Duration;
 
@@ -67,8 +67,8 @@ const SETTINGS: [&str; 2] = [
 /// Installed and built beside each other: most of it is waiting for registries.
 fn programs() -> Result<Vec<SdkProgram>> {
     let make: [fn() -> Made; 5] = [
-        || sdk_cases::node("Node", "node", "sdk.js"),
-        || sdk_cases::go("Go", "go", &["main.go", "push.go"]),
+        || sdk_cases::node("Node", "clients/grpc/node", "sdk.js"),
+        || sdk_cases::go("Go", "clients/grpc/go", &["main.go", "push.go"]),
         || sdk_cases::java("Java 5.0.4", "5.0.4", &["Receive", "Case"]),
         || sdk_cases::java("Java 5.2.0", "5.2.0", &["Push", "Kinds", "Case"]),
         sdk_cases::python,

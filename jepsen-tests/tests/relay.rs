@@ -232,7 +232,7 @@ async fn imported_accounts_may_do_what_they_could_do_and_no_more() -> Result<()>
     bed.passed().await
 }
 
-/// `rocketmq/Moving.java`.
+/// `clients/apache-rocketmq/Moving.java`.
 struct Application {
     _child: Child,
     input: ChildStdin,
@@ -243,8 +243,8 @@ struct Application {
 
 impl Application {
     fn start(release: &str, home: &std::path::Path) -> Result<Self> {
-        let jars = installation::jars("rocketmq", release)?.context("no Java")?;
-        let classes = installation::classes("rocketmq", &jars, &["Moving"])?;
+        let jars = installation::jars("clients/apache-rocketmq", release)?.context("no Java")?;
+        let classes = installation::classes("clients/apache-rocketmq", &jars, &["Moving"])?;
         let mut child = Command::new("java")
             .args(["-XX:TieredStopAtLevel=1", &format!("-Duser.home={}", home.display())])
             .args(["-cp", &format!("{}:{}/*", classes.display(), jars.display()), "Moving"])

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 const TOPIC: &str = "orders";
-/// That of `java4/Remoting.java`.
+/// That of `clients/remoting/java/Remoting.java`.
 const OF_CLIENT: &str = "remoting-java";
 const TOPICS: [&str; 12] = [
     TOPIC,
@@ -52,7 +52,7 @@ fn addresses(printed: &str) -> Vec<(String, String)> {
     named.collect()
 }
 
-/// Those of `java4/Sharing.java`, which are in the middle of their work.
+/// Those of `clients/remoting/java/Sharing.java`, which are in the middle of their work.
 fn watch_clients(mqadmin: &mut Mqadmin) -> Result<()> {
     const READERS: &str = "sharing-java-in-order";
     let connected = mqadmin.run(&["consumerConnection", "-g", READERS])?;
@@ -79,8 +79,8 @@ async fn tools_and_clients_of_rocketmq_4_go_on_whoever_lives() -> Result<()> {
         Some(java_4(&installed, "Java 4.9.8", "Sharing", "sharing-java")?),
         Some(java_4(&newer, "Java 5.5.0", "Remoting", "remoting-java-5")?),
         Some(java_4(&newer, "Java 5.5.0", "Sharing", "sharing-java-5")?),
-        go("Go 2.1.2", "go4", &["main.go"])?,
-        node("ali-ons", "node4", "remoting.js")?,
+        go("Go 2.1.2", "clients/remoting/go", &["main.go"])?,
+        node("ali-ons", "clients/remoting/node", "remoting.js")?,
         python_4()?,
     ];
     let mut bed = Bed::make(|plan| {
@@ -177,8 +177,8 @@ async fn tools_and_clients_of_rocketmq_4_go_on_whoever_lives() -> Result<()> {
     bed.passed().await
 }
 
-/// Runs `failover/gaps.py`, which checks that the Java clients recover, lose nothing and keep their order, and that no
-/// send fails unless the fault breaks its connection.
+/// Runs `operations/failover/gaps.py`, which checks that the Java clients recover, lose nothing and keep their
+/// order, and that no send fails unless the fault breaks its connection.
 fn survive(setup: &str, faults: &[&str]) -> Result<()> {
     let Some(jars) = rocketmq_4("4.9.8")? else { return Ok(()) };
     let bridge = ["--net", "ip", "link", "add", "name", "switch", "type", "bridge"];
@@ -187,7 +187,7 @@ fn survive(setup: &str, faults: &[&str]) -> Result<()> {
         eprintln!("left out: network namespaces need root, `unshare` and `ip`");
         return Ok(());
     }
-    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/failover/gaps.py"));
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/operations/failover/gaps.py"));
     command.arg(setup).args(faults).args(["--short", "--rounds", "1", "--hold-s", "0.5"]);
     let output = command.arg("--jars").arg(jars).arg("--binary").arg(binary()?).output()?;
     let (table, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

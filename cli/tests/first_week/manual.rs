@@ -1,4 +1,4 @@
-//! The links and the size of the manual. `jepsen-tests/deployment/manual.py` runs its commands.
+//! The links and the size of the manual. `jepsen-tests/operations/deployment/manual.py` runs its commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

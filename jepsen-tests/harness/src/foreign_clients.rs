@@ -223,7 +223,7 @@ impl ClientChoice {
         let folder = self.java4_jars.as_deref().filter(has_client);
         folder.context(
             "--client java4 needs --java4-jars FOLDER with rocketmq-tools 4.9.8 and its dependencies: \
-             download them with `mvn -f jepsen-tests/java4/pom.xml dependency:copy-dependencies \
+             download them with `mvn -f jepsen-tests/clients/remoting/java/pom.xml dependency:copy-dependencies \
              -DoutputDirectory=FOLDER`, where FOLDER is an absolute path",
         )
     }

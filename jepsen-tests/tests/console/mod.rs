@@ -28,14 +28,14 @@ async fn single_broker(settings: &[&str]) -> Result<Bed> {
     .await
 }
 
-/// The command that runs a program of `jepsen-tests/console`; `None` if this machine lacks the tools.
+/// The command that runs a program of `jepsen-tests/operations/console`; `None` if this machine lacks the tools.
 fn browser(program: &str) -> Result<Option<Command>> {
-    let is_missing = installation::lacks("console", &["chromium", "node", "npm"]);
+    let is_missing = installation::lacks("operations/console", &["chromium", "node", "npm"]);
     ensure!(!is_missing || std::env::var_os("CI").is_none(), "CI needs chromium, node and npm");
     if is_missing {
         return Ok(None);
     }
-    let program = installation::node("console", program)?.context("node is installed")?;
+    let program = installation::node("operations/console", program)?.context("node is installed")?;
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let chromium =
         std::env::split_paths(&folders).map(|folder| folder.join("chromium")).find(|file| file.is_file());
@@ -44,7 +44,7 @@ fn browser(program: &str) -> Result<Option<Command>> {
     Ok(Some(node))
 }
 
-/// The journeys are in `jepsen-tests/console/journeys.js`.
+/// The journeys are in `jepsen-tests/operations/console/journeys.js`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_works_in_a_browser() -> Result<()> {
     let Some(mut node) = browser("journeys.js")? else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The tasks of `jepsen-tests/console/on_call.js`, against one broker with users and a schema registry.
+//! The tasks of `jepsen-tests/operations/console/on_call.js`, against one broker with users and a schema registry.
 
 use anyhow::{Context as _, Result, ensure};
 use ledgermq_cluster::Member;

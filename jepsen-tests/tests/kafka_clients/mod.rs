@@ -1,5 +1,5 @@
 //! Unmodified Kafka clients and tools observe what they observe with Apache Kafka, also while the leader is killed.
-//! `kafka/README.md` describes the programs, the recordings and the documented differences.
+//! `clients/kafka/README.md` describes the programs, the recordings and the documented differences.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const RULES: [(&str, &str); 3] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kafka_clients_observe_what_they_observe_with_apache_kafka() -> Result<()> {
-    if installation::lacks("kafka", &["python3", "javac", "mvn", "go", "kcat"]) {
+    if installation::lacks("clients/kafka", &["python3", "javac", "mvn", "go", "kcat"]) {
         ensure!(std::env::var_os("CI").is_none(), "CI must have the tools for the Kafka clients");
         return Ok(());
     }
@@ -33,7 +33,7 @@ async fn kafka_clients_observe_what_they_observe_with_apache_kafka() -> Result<(
     .await?;
     make_application(&bed, &RULES)?;
     let mut suite = Command::new("python3")
-        .arg(installation::folder("kafka").join("kafka_suite.py"))
+        .arg(installation::folder("clients/kafka").join("kafka_suite.py"))
         .args(["compare", "--pause", "--bootstrap", &bed.cluster.kafka_bootstrap()?, "--logs"])
         .arg(bed.cluster.dir().join("clients"))
         .envs(environment(&application()))
@@ -62,13 +62,13 @@ async fn kafka_clients_observe_what_they_observe_with_apache_kafka() -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn producers_that_were_forgotten_while_idle_continue_without_an_error() -> Result<()> {
     const IDLE_MS: i64 = 25 * 60 * 60 * 1_000;
-    if installation::lacks("kafka", &["python3", "javac", "mvn", "go", "kcat", "node", "npm"]) {
+    if installation::lacks("clients/kafka", &["python3", "javac", "mvn", "go", "kcat", "node", "npm"]) {
         ensure!(std::env::var_os("CI").is_none(), "CI must have the tools for the Kafka clients");
         return Ok(());
     }
     let mut bed = Bed::stable(|plan| (plan.kafka, plan.skewed_clocks) = (true, true)).await?;
     let mut check = Command::new("python3")
-        .arg(installation::folder("kafka").join("idle/idle_producers.py"))
+        .arg(installation::folder("clients/kafka").join("idle/idle_producers.py"))
         .arg(bed.cluster.kafka_bootstrap()?)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -112,7 +112,9 @@ async fn kafkajs_duplicates_nothing_when_a_leader_moves_to_a_third_broker() -> R
 
 /// Each send goes to brokers 1 and 2, and the first of them hands its broker group over.
 async fn send_across_a_leader_move(to: Member, delay_of_broker_2: Duration) -> Result<()> {
-    let Some(program) = installation::node("frameworks/node", "spanning_sends.js")? else { return Ok(()) };
+    let Some(program) = installation::node("clients/frameworks/node", "spanning_sends.js")? else {
+        return Ok(());
+    };
     let mut bed = Bed::stable(|plan| (plan.kafka, plan.groups) = (true, plan.groups.max(2))).await?;
     for group in bed.cluster.status().await?.groups {
         bed.cluster.transfer(&group.name, Member::Broker(if group.id == 1 { 1 } else { 2 })).await?;

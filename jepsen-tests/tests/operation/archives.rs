@@ -1,4 +1,4 @@
-//! The continuous archive, in a directory. `deployment/archive.py` tests buckets and their faults.
+//! The continuous archive, in a directory. `operations/deployment/archive.py` tests buckets and their faults.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,6 @@
 //! The packages, the Helm chart and the nginx configuration of `deploy`, and archives in buckets. Each test is a program in
-//! `jepsen-tests/deployment` that runs in its own namespaces, and decides itself whether a missing tool is a failure.
+//! `jepsen-tests/operations/deployment` that runs in its own namespaces, and decides itself whether a missing
+//! tool is a failure.
 
 use std::io::Write as _;
 use std::process::Command;
@@ -13,7 +14,11 @@ const SKIPPED: i32 = 77;
 fn run(program: &str) -> Result<()> {
     let mut python = Command::new("python3");
     let (file, options) = program.split_once(' ').unwrap_or((program, ""));
-    python.arg("-B").arg(folder("deployment").join(file)).arg(binary()?).args(options.split_whitespace());
+    python
+        .arg("-B")
+        .arg(folder("operations/deployment").join(file))
+        .arg(binary()?)
+        .args(options.split_whitespace());
     let output = python.output().context("running python3")?;
     let (steps, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     if output.status.code() == Some(SKIPPED) {

@@ -1,4 +1,4 @@
-//! Unmodified frameworks and further Kafka clients. `jepsen-tests/frameworks/README.md` describes each check.
+//! Unmodified frameworks and further Kafka clients. `jepsen-tests/clients/frameworks/README.md` describes each check.
 
 use std::process::Command;
 
@@ -10,14 +10,14 @@ use ledgermq_jepsen_tests::installation::{folder, lacks};
 const JAVA: &[&str] = &["python3", "javac", "mvn"];
 
 async fn check(checks: &[&str], tools: &[&str]) -> Result<()> {
-    if lacks("frameworks", tools) {
+    if lacks("clients/frameworks", tools) {
         ensure!(std::env::var_os("CI").is_none(), "CI needs {tools:?}");
         return Ok(());
     }
     let bed = Bed::stable(|plan| (plan.kafka, plan.remoting) = (true, Remoting::Free)).await?;
     let status = Command::new("python3")
         .arg("-Bu")
-        .arg(folder("frameworks").join("frameworks.py"))
+        .arg(folder("clients/frameworks").join("frameworks.py"))
         .args(checks)
         .args(["--bootstrap", &bed.cluster.kafka_bootstrap()?])
         .args(["--name-server", &bed.cluster.remoting_nameservers()])

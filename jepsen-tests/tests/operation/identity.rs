@@ -1,5 +1,5 @@
 //! OIDC, client certificates and the PROXY protocol, with real servers and clients. The scenarios for other languages'
-//! clients are programs in `jepsen-tests/identity`.
+//! clients are programs in `jepsen-tests/operations/identity`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,15 +18,15 @@ use crate::{WITHIN, eventually};
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 
 fn has(tools: &[&str]) -> Result<bool> {
-    let lacks =
-        installation::lacks("identity", &["python3", "openssl"]) || installation::lacks("identity", tools);
+    let lacks = installation::lacks("operations/identity", &["python3", "openssl"])
+        || installation::lacks("operations/identity", tools);
     ensure!(!lacks || std::env::var_os("CI").is_none(), "CI needs python3, openssl and {tools:?}");
     Ok(!lacks)
 }
 
 fn program(python: impl AsRef<Path>, name: &str) -> Command {
     let mut command = Command::new(python.as_ref());
-    command.arg("-Bu").arg(folder("identity").join(name));
+    command.arg("-Bu").arg(folder("operations/identity").join(name));
     command
 }
 
@@ -41,8 +41,8 @@ fn keycloak_serves_kafka_paho_curl_and_the_console_through_a_key_rotation() -> R
     if !has(&["javac", "mvn", "curl", "mosquitto_pub", "chromium", "node", "npm"])? {
         return Ok(());
     }
-    let python = installation::python("mqtt")?.context("python3 is installed")?;
-    let sign_on = installation::node("console", "sign_on.js")?.context("node is installed")?;
+    let python = installation::python("clients/mqtt")?.context("python3 is installed")?;
+    let sign_on = installation::node("operations/console", "sign_on.js")?.context("node is installed")?;
     run(program(python, "with_keycloak.py").arg(binary()?).arg(sign_on))
 }
 
@@ -53,7 +53,7 @@ fn every_port_sees_the_clients_address_behind_haproxy() -> Result<()> {
     if !has(&[HAPROXY, "curl", "kcat", "mosquitto_pub"])? {
         return Ok(());
     }
-    let rocketmq_4 = installation::python("python4")?.context("python3 is installed")?;
+    let rocketmq_4 = installation::python("clients/remoting/python")?.context("python3 is installed")?;
     run(program("python3", "with_haproxy.py").arg(binary()?).arg(HAPROXY).arg(rocketmq_4))
 }
 
@@ -62,7 +62,7 @@ fn certificates_identify_librdkafka_mosquitto_curl_and_the_cli_until_revoked() -
     if !has(&["curl", "mosquitto_pub", "mosquitto_sub"])? {
         return Ok(());
     }
-    let python = installation::python("kafka/python")?.context("python3 is installed")?;
+    let python = installation::python("clients/kafka/python")?.context("python3 is installed")?;
     run(program(python, "with_certificates.py").arg(binary()?))
 }
 

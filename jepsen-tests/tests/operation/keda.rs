@@ -1,4 +1,4 @@
-//! The external scaler, called through KEDA's own Go client package (`jepsen-tests/keda`).
+//! The external scaler, called through KEDA's own Go client package (`jepsen-tests/operations/keda`).
 
 use std::process::Stdio;
 
@@ -62,7 +62,7 @@ impl Keda {
 
 #[tokio::test]
 async fn keda_sees_the_lag_rise_and_fall_across_a_leader_kill() -> Result<()> {
-    let Some(program) = installation::go("keda", &["main.go"])? else { return Ok(()) };
+    let Some(program) = installation::go("operations/keda", &["main.go"])? else { return Ok(()) };
     let mut process =
         Command::new(program).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let output = BufReader::new(process.stdout.take().context("piped")?).lines();

@@ -1,5 +1,5 @@
 //! Unmodified MQTT clients against a cluster, and the same programs against Mosquitto. The scenarios are in
-//! `jepsen-tests/python/mqtt_clients.py` and `jepsen-tests/mqtt/websocket.js`.
+//! `jepsen-tests/clients/mqtt/mqtt_clients.py` and `jepsen-tests/clients/mqtt/websocket.js`.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ledgermq_cluster::{Member, free_ports};
 use ledgermq_jepsen_tests::bed::Bed;
-use ledgermq_jepsen_tests::{installation, python};
+use ledgermq_jepsen_tests::installation;
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
@@ -20,7 +20,8 @@ const TOOLS: [&str; 5] = ["mosquitto_pub", "mosquitto_sub", "python3", "node", "
 const MOSQUITTO: &str = "/usr/sbin/mosquitto";
 
 fn has_tools() -> Result<bool> {
-    let lacks = installation::lacks("mqtt", &TOOLS) || installation::lacks("mqtt", &[MOSQUITTO]);
+    let lacks =
+        installation::lacks("clients/mqtt", &TOOLS) || installation::lacks("clients/mqtt", &[MOSQUITTO]);
     ensure!(!lacks || std::env::var_os("CI").is_none(), "CI needs {MOSQUITTO} and {TOOLS:?}");
     Ok(!lacks)
 }
@@ -36,13 +37,14 @@ impl Clients {
         if !has_tools()? {
             return Ok(None);
         }
-        let installed = installation::python("mqtt")?.zip(installation::node("mqtt", "websocket.js")?);
+        let installed =
+            installation::python("clients/mqtt")?.zip(installation::node("clients/mqtt", "websocket.js")?);
         Ok(installed.map(|(python, websocket)| Self { python, websocket }))
     }
 
     async fn scenarios(&self, server: &str, ports: &[u16]) -> Result<()> {
         let mut command = Command::new(&self.python);
-        command.arg(python::programs().join("mqtt_clients.py")).arg(server);
+        command.arg(installation::folder("clients/mqtt").join("mqtt_clients.py")).arg(server);
         run(command.args(ports.iter().map(u16::to_string))).await.map(drop)
     }
 

@@ -85,7 +85,7 @@ pub const NO_ROW: &[(&str, &str)] = &[
          failover.drain_ms mqtt.connections_max",
     ),
     (
-        "the uploads of this node fail and the log is kept; `deployment/archive.py` tests that with a bucket",
+        "the uploads of this node fail and the log is kept; `operations/deployment/archive.py` tests that with a bucket",
         "archive.ca archive.credentials archive.endpoint archive.region",
     ),
     (

@@ -1,4 +1,4 @@
-// Single sign-on in Chromium, for jepsen-tests/identity/with_keycloak.py. The issuer is on another site than the
+// Single sign-on in Chromium, for ../identity/with_keycloak.py. The issuer is on another site than the
 // console, so the browser applies its rules for cross-site cookies. LEDGERMQ_SCREENSHOTS names a folder for pictures.
 
 import assert from "node:assert/strict";

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "differential"))
-sys.path.append(str(Path(__file__).resolve().parent.parent / "kafka"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "clients/differential"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "clients/kafka"))
 
 from kafka_programs import java
 from loopback_cluster import PASSWORD, Cluster, free_port
@@ -34,7 +34,7 @@ def distribution() -> Path:
 
 
 def kafka_client() -> list[str]:
-    return java(HERE.parent / "kafka/java", [HERE / "Reauthentication.java"])
+    return java(HERE.parents[1] / "clients/kafka/java", [HERE / "Reauthentication.java"])
 
 
 def decoded(token: str, part: int) -> Any:

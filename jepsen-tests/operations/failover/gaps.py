@@ -28,6 +28,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+CHECKOUT = HERE.parents[2]
 NODES = (1, 2, 3)
 NETWORK = "10.208.0"
 VIRTUAL = f"{NETWORK}.100"
@@ -154,7 +155,7 @@ class Machines(Setup):
 
     def gateway_config(self) -> str:
         """The shipped example, on this network."""
-        text = (HERE / "../../deploy/systemd/gateway.toml").read_text().replace("10.0.0.", f"{NETWORK}.")
+        text = (CHECKOUT / "deploy/systemd/gateway.toml").read_text().replace("10.0.0.", f"{NETWORK}.")
         # A test machine is busy.
         return text + ("takeover_ms = 2000\n" if self.is_short else "")
 
@@ -242,7 +243,7 @@ class Compose(Setup):
         super().__init__(binary, folder)
         self.command: list[object] = ["docker", "compose", "--project-name", f"ledgermq-gaps-{os.getpid()}"]
         for file in ("docker-compose.yml", "docker-compose.rocketmq-4.yml"):
-            self.command += ["--file", (HERE / "../../deploy" / file).resolve()]
+            self.command += ["--file", (CHECKOUT / "deploy" / file).resolve()]
         try:
             self.up()
         except BaseException:
@@ -327,7 +328,7 @@ def measure(setup: Setup, options: argparse.Namespace) -> list[str]:
 
 def download(release: str) -> Path:
     jars = Path.home() / ".cache/ledgermq-tests" / f"failover-{release}"
-    pom = HERE / "../java4/pom.xml"
+    pom = HERE.parents[1] / "clients/remoting/java/pom.xml"
     run("mvn", "-q", "-B", "-f", pom, f"-Drelease={release}", "dependency:copy-dependencies", f"-DoutputDirectory={jars}")
     return jars
 
@@ -336,7 +337,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("setup", choices=["virtual", "direct", "dev", "compose"])
     parser.add_argument("faults", nargs="*", help=f"default: all that the setup has of {BROKER_FAULTS + MACHINE_FAULTS}")
-    parser.add_argument("--binary", type=Path, default=HERE / "../../target/release/ledgermq")
+    parser.add_argument("--binary", type=Path, default=CHECKOUT / "target/release/ledgermq")
     parser.add_argument("--client", default="4.9.8", help="release of the Java client")
     parser.add_argument("--jars", type=Path, help="folder with the client's jars, in place of a download")
     parser.add_argument("--rounds", type=int, default=3, help="of each fault; the table has the longest gap")

@@ -99,7 +99,7 @@ def main() -> int:
     parser.add_argument("--bootstrap", required=True, metavar="HOST:PORT,...", help="a test cluster of three nodes")
     parser.add_argument("--program", action="append", choices=list(PROGRAMS), help="default: all")
     parser.add_argument("--pause", action="store_true", help="wait under load while you kill a node")
-    parser.add_argument("--logs", type=Path, default=HERE.parent.parent / "target/kafka-clients", metavar="DIR")
+    parser.add_argument("--logs", type=Path, default=HERE.parents[2] / "target/kafka-clients", metavar="DIR")
     arguments = parser.parse_args()
     arguments.logs.mkdir(parents=True, exist_ok=True)
     observed = observe(arguments.program or list(PROGRAMS), arguments.bootstrap, arguments.logs, arguments.pause)

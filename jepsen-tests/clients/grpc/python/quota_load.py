@@ -1,4 +1,4 @@
-"""The Python client with its default timeout and retries, as a load for ../quotas/measure.py.
+"""The Python client with its default timeout and retries, as a load for operations/quotas/measure.py.
 
 quota_load.py ENDPOINTS; that program describes the input and the output.
 """

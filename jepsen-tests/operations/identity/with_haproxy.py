@@ -20,7 +20,7 @@ from sandbox import attempt, check, step, wait_for
 CLIENT, BALANCER, UNLISTED = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 OTHER_CLIENT = "127.0.0.4"
 PORTS = ["client", "remoting", "remoting_nameserver", "web", "kafka", "mqtt", "nameserver"]
-SEND_ONE = Path(__file__).resolve().parent.parent / "python4/send_one.py"
+SEND_ONE = Path(__file__).resolve().parents[2] / "clients/remoting/python/send_one.py"
 
 
 class Site:

@@ -14,7 +14,7 @@ from pathlib import Path
 from recordings import Results
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+ROOT = HERE.parents[2]
 # The client that is used with each release of the server.
 CLIENTS = {"4.9.7": "4.9.8", "5.5.0": "5.5.0"}
 JAVA_FLAGS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
@@ -53,7 +53,7 @@ def class_path(pom: Path, release: str, sources: list[Path]) -> str:
 
 def cases_class_path(release: str) -> str:
     sources = sorted([*HERE.glob("cases/*.java"), *HERE.glob(f"client{release[0]}/*.java")])
-    return class_path(HERE.parent / "java4/pom.xml", CLIENTS[release], sources)
+    return class_path(HERE.parent / "remoting/java/pom.xml", CLIENTS[release], sources)
 
 
 def run_cases(releases: list[str], name_server: str, cases: str, logs: Path) -> dict[str, Results]:
@@ -100,7 +100,7 @@ def serving(command: list[str], log: Path, ready: str) -> Iterator[str]:
 @contextmanager
 def rocketmq(release: str) -> Iterator[str]:
     """Yields the name server's address of a fresh RocketMQ with default settings."""
-    folder = HERE.parent / "rocketmq"
+    folder = HERE.parent / "apache-rocketmq"
     path = class_path(folder / "pom.xml", release, [folder / "Server.java"])
     with tempfile.TemporaryDirectory() as data:
         command = ["java", f"@{folder / 'java.options'}", "-cp", path, "Server", data]

@@ -9,7 +9,7 @@ from recordings import Results
 
 HERE = Path(__file__).resolve().parent
 ACCEPTED = HERE / "accepted.toml"
-MANUAL = HERE.parent.parent / "docs/reference/rocketmq-4.md"
+MANUAL = HERE.parents[2] / "docs/reference/rocketmq-4.md"
 HEADING = "Differences from RocketMQ"
 ABSENT = "(absent)"
 WHOLE_CASE = "(case)"

@@ -26,6 +26,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+CLIENTS = HERE.parents[1] / "clients"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "ledgermq-tests/quotas"
 JAVA_5, JAVA_4 = "5.2.0", "4.9.8"
 NODES = (1, 2, 3)
@@ -45,16 +46,16 @@ def run(*command: object) -> None:
 
 
 def install() -> None:
-    for name, project, release in (("Producer5", "java", JAVA_5), ("Producer4", "java4", JAVA_4)):
+    for name, project, release in (("Producer5", "grpc/java", JAVA_5), ("Producer4", "remoting/java", JAVA_4)):
         jars = CACHE / release
         if not jars.exists():
             copy = ["dependency:copy-dependencies", f"-Drelease={release}", f"-DoutputDirectory={jars}.new"]
-            run("mvn", "-q", "-B", "-f", HERE.parent / project / "pom.xml", *copy)
+            run("mvn", "-q", "-B", "-f", CLIENTS / project / "pom.xml", *copy)
             Path(f"{jars}.new").rename(jars)
         run("javac", "-cp", jars / "*", "-d", CACHE / "classes", HERE / "Load.java", HERE / f"{name}.java")
     if not (CACHE / "python").exists():
         run(sys.executable, "-m", "venv", CACHE / "python")
-    requirements = HERE.parent / "python/requirements.txt"
+    requirements = CLIENTS / "grpc/python/requirements.txt"
     run(CACHE / "python/bin/pip", "install", "-q", "--disable-pip-version-check", "-r", requirements)
 
 
@@ -161,7 +162,7 @@ def java(user: str, folder: Path, release: str, *program: str) -> Client:
 
 def measure(cluster: Cluster, quota: int, seconds: float, rounds: int) -> list[str]:
     """Prints the tables, and returns the targets that were missed."""
-    python = ["env", f"HOME={cluster.folder}", CACHE / "python/bin/python", "-B", HERE.parent / "python/quota_load.py"]
+    python = ["env", f"HOME={cluster.folder}", CACHE / "python/bin/python", "-B", CLIENTS / "grpc/python/quota_load.py"]
     quiet = java("quiet", cluster.folder, JAVA_5, "Producer5", ENDPOINTS)
     clients = {
         f"Java {JAVA_5}": java("noisy", cluster.folder, JAVA_5, "Producer5", ENDPOINTS),
