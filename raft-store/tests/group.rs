@@ -4,6 +4,7 @@ mod cluster;
 mod elections;
 mod history;
 mod joining;
+mod membership_file;
 mod upkeep;
 
 use std::collections::BTreeSet;

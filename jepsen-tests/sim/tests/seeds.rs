@@ -111,6 +111,7 @@ fn seeds_that_were_violated_pass() {
         (41, "the model forbade a copy of the consumed part of a batch whose other part had expired unread"),
         (82_000_011, "the audit looked in the log for a delayed message that had moved to a kept file"),
         (2_469_763_681, "no topic was stamped, so the resend of a consumed and expired message was stored"),
+        (1_097, "a power loss left the membership file ahead of the log"),
     ];
     for (seed, fault) in found {
         let violations = run_seed(seed, Options::default()).violations;

@@ -10,6 +10,8 @@
 //! | a snapshot cannot be read | refused with its path; nothing is deleted |
 //! | state newer than the durable log | refused: the owner rebuilds the state ([`OpenGroupError::StateAheadOfLog`]) |
 //! | the membership file is damaged | it is written again from the log and the snapshots |
+//! | the membership file names an entry that the log lacks | the entry was applied before it was synced: the file is removed, and the log and the snapshots decide |
+//! | the same, but by the log this replica is the only voter | the file stays, because no crash loses an entry that a sole voter has committed |
 //! | anything else | the state as it is; Raft applies what is committed behind it |
 
 use std::io::ErrorKind;
@@ -23,7 +25,7 @@ use crate::machine::{AppliedEntry, EntryId, RecoveredLog, StateMachine};
 use crate::raft::log_storage::entry_from_store;
 use crate::raft::membership::MembershipFile;
 use crate::raft::predecessor::Own;
-use crate::raft::vocabulary::{Payload, StoredMembership};
+use crate::raft::vocabulary::{Payload, StoredMembership, entry_id};
 use crate::snapshot::{SnapshotCatalog, SnapshotFile};
 use crate::store::{EntryKind, LogStore, ReadError, SnapshotBoundary};
 
@@ -70,16 +72,20 @@ pub(super) fn recover(
         return Err(OpenGroupError::StateBehindLog { applied: applied.map(|id| id.index), purged });
     }
     let membership = match membership_file.load() {
+        Ok(Some(stored)) if is_ahead_of_log(&stored, store, applied) && !is_sole_voter(store, catalog)? => {
+            let group = store.identity().group;
+            tracing::warn!(%group, "snapshots/membership names an entry that the log lacks; using the log's membership");
+            let membership = required_membership_upto(store, catalog, applied)?;
+            // A file that stayed would count again once the state has passed its index. Removing needs no space.
+            membership_file.remove()?;
+            membership
+        }
         Ok(Some(membership)) => membership,
         Ok(None) => membership_upto(store, catalog, applied)?,
         Err(error) if error.kind() == ErrorKind::InvalidData && Newer::of(&error).is_none() => {
-            let membership = membership_upto(store, catalog, applied)?;
-            if applied.is_some() && membership.log_id().is_none() {
-                // The base snapshot is lost too, so the owner has to replace the replica.
-                let (applied, purged) = (applied.map(|id| id.index), purged.unwrap_or_default());
+            let membership = required_membership_upto(store, catalog, applied).inspect_err(|_| {
                 tracing::error!(group = %store.identity().group, %error, "snapshots/membership is damaged");
-                return Err(OpenGroupError::StateBehindLog { applied, purged });
-            }
+            })?;
             tracing::error!(group = %store.identity().group, %error, "snapshots/membership is damaged; writing it again");
             membership_file.store(&membership)?;
             membership
@@ -87,6 +93,24 @@ pub(super) fn recover(
         Err(error) => return Err(error.into()),
     };
     Ok(Recovered { applied, membership: Own::of(store).view_stored(&membership) })
+}
+
+/// Whether neither the state nor the log has the entry of `stored`.
+fn is_ahead_of_log(stored: &StoredMembership, store: &LogStore, applied: Option<EntryId>) -> bool {
+    let id = stored.log_id().as_ref().map(entry_id);
+    let Some(id) = id.filter(|id| Some(id.index) > applied.map(|applied| applied.index)) else {
+        return false;
+    };
+    // An entry that cannot be read is reported when Raft reads it.
+    store.last_id().is_none_or(|last| last.index < id.index)
+        || store.entry_id_at(id.index).is_ok_and(|logged| logged != Some(id))
+}
+
+/// By the last membership of the log. If the file has a later one, the log went back in time, and the replica must
+/// not elect itself.
+fn is_sole_voter(store: &LogStore, catalog: &SnapshotCatalog) -> Result<bool, OpenGroupError> {
+    let last = Own::of(store).view_stored(&membership_upto(store, catalog, store.last_id())?);
+    Ok(last.membership().voter_ids().eq([store.identity().node.get()]))
 }
 
 fn restore_newest(
@@ -133,6 +157,21 @@ fn membership_upto(
                 membership = StoredMembership::new(Some(entry.log_id), found.view);
             }
         }
+    }
+    Ok(membership)
+}
+
+/// As [`membership_upto`], in place of a file that is of no use.
+fn required_membership_upto(
+    store: &LogStore,
+    catalog: &SnapshotCatalog,
+    applied: Option<EntryId>,
+) -> Result<StoredMembership, OpenGroupError> {
+    let membership = membership_upto(store, catalog, applied)?;
+    if applied.is_some() && membership.log_id().is_none() {
+        // The base snapshot is lost too, so the owner has to replace the replica.
+        let purged = store.purged().map(|id| id.index).unwrap_or_default();
+        return Err(OpenGroupError::StateBehindLog { applied: applied.map(|id| id.index), purged });
     }
     Ok(membership)
 }

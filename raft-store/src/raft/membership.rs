@@ -3,8 +3,9 @@
 //! A state machine may have persisted its state up to an entry far behind the last membership
 //! entry, and openraft looks for memberships only behind that point. So the membership in force at
 //! the last applied entry is kept beside the log. It is written before the state machine sees any
-//! entry behind the membership entry, so it is never older than what the machine persisted; a newer
-//! one does no harm, because openraft would find it in the log anyway.
+//! entry behind the membership entry, so it is never older than what the machine persisted. It can
+//! be newer, even than the log: a committed entry may be applied before this replica has synced it.
+//! `group::recovery` removes a file whose entry a crash has taken from the log.
 //!
 //! A membership, little endian:
 //!
@@ -248,6 +249,12 @@ impl MembershipFile {
         file.write_at(&content, 0)?;
         file.sync_data()?;
         self.disk.rename(&new, &self.directory.join(FILE_NAME))?;
+        self.disk.sync_directory(&self.directory)
+    }
+
+    /// Durable on return.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        self.disk.remove(&self.directory.join(FILE_NAME))?;
         self.disk.sync_directory(&self.directory)
     }
 }
