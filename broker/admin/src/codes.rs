@@ -1,40 +1,13 @@
 //! The stable codes of the monitoring calls. A released code keeps its text and its meaning.
 
+pub use ledgermq_edge::request::trace::{EVENTS, Event};
+use ledgermq_edge::stable_codes;
 use ledgermq_proto::admin::{Finding, Severity};
 
 /// The fact of `Why` that goes with [`MessageState::BehindTransaction`].
 pub const HELD_BACK_FACT: &str = "open transaction at offset";
 
-macro_rules! codes {
-    ($(#[$doc:meta])* $name:ident, $list:ident: $($variant:ident $code:literal,)*) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum $name {
-            $($variant,)*
-        }
-
-        /// All codes of this kind, for tests of translations.
-        pub const $list: &[&str] = &[$($code,)*];
-
-        impl $name {
-            pub const fn code(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $code,)*
-                }
-            }
-
-            /// `None` for a code of a later release.
-            pub fn parse(code: &str) -> Option<Self> {
-                match code {
-                    $($code => Some(Self::$variant),)*
-                    _ => None,
-                }
-            }
-        }
-    };
-}
-
-codes! {
+stable_codes! {
     /// The code of a health finding.
     Problem, FINDINGS:
     NoLeader "no_leader",
@@ -94,7 +67,7 @@ codes! {
     SingleReplica "single_replica",
 }
 
-codes! {
+stable_codes! {
     /// The code of an explanation: the state of a message for a consumer group.
     MessageState, EXPLANATIONS:
     TopicNotFound "topic_not_found",
@@ -122,50 +95,6 @@ codes! {
     SkippedByReset "skipped_by_reset",
     OffsetCommitted "offset_committed",
     Consumed "consumed",
-}
-
-codes! {
-    /// The code of an event in the timeline of a message.
-    Event, EVENTS:
-    Stored "stored",
-    HalfStored "half_stored",
-    Delayed "delayed",
-    DuplicateSend "duplicate_send",
-    Relocated "relocated",
-    Committed "committed",
-    CommittedByCheck "committed_by_check",
-    CommittedByAdmin "committed_by_admin",
-    RolledBack "rolled_back",
-    RolledBackByCheck "rolled_back_by_check",
-    RolledBackByAdmin "rolled_back_by_admin",
-    DuplicateDecision "duplicate_decision",
-    Checked "checked",
-    Parked "parked",
-    PublishRequested "publish_requested",
-    ChecksResumed "checks_resumed",
-    Fired "fired",
-    Recalled "recalled",
-    RecallTooLate "recall_too_late",
-    Expired "expired",
-    ExpiredBySize "expired_by_size",
-    Purged "purged",
-    Delivered "delivered",
-    FilteredOut "filtered_out",
-    Acknowledged "acknowledged",
-    DuplicateAck "duplicate_ack",
-    StaleRequest "stale_request",
-    LeaseChanged "lease_changed",
-    Suspended "suspended",
-    Renewed "renewed",
-    Released "released",
-    DeadLettered "dead_lettered",
-    ForwardedToDeadLetters "forwarded_to_dead_letters",
-    Redriven "redriven",
-    Skipped "skipped",
-    OffsetAfter "offset_after",
-    OffsetBefore "offset_before",
-    ResetBefore "reset_before",
-    ResetAfter "reset_after",
 }
 
 impl Problem {

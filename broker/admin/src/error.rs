@@ -10,6 +10,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Error {
     pub kind: ErrorKind,
     pub message: String,
+    /// The cause of [`ErrorKind::Overloaded`] is a lack of disk space.
+    pub disk_full: bool,
 }
 
 macro_rules! kinds {
@@ -21,7 +23,7 @@ macro_rules! kinds {
 
         impl Error {$(
             pub fn $constructor(message: impl Into<String>) -> Self {
-                Self { kind: ErrorKind::$kind, message: message.into() }
+                Self { kind: ErrorKind::$kind, message: message.into(), disk_full: false }
             }
         )*}
     };
@@ -60,7 +62,7 @@ impl Error {
 }
 
 impl From<Refused> for Error {
-    fn from(Refused { code, message, .. }: Refused) -> Self {
+    fn from(Refused { code, message, disk_full, .. }: Refused) -> Self {
         let kind = match code {
             Code::TopicNotFound | Code::ConsumerGroupNotFound | Code::NotFound => ErrorKind::NotFound,
             Code::BadRequest | Code::PayloadTooLarge | Code::IllegalTopic | Code::IllegalConsumerGroup => {
@@ -73,7 +75,7 @@ impl From<Refused> for Error {
             Code::TooManyRequests => ErrorKind::Overloaded,
             _ => ErrorKind::Internal,
         };
-        Self { kind, message }
+        Self { kind, message, disk_full }
     }
 }
 
@@ -89,7 +91,7 @@ impl From<CallFailed> for Error {
             CallFailed::WrongAnswer { .. } => ErrorKind::Internal,
             CallFailed::Stopping => ErrorKind::Aborted,
         };
-        Self { kind, message: failed.to_string() }
+        Self { kind, message: failed.to_string(), disk_full: false }
     }
 }
 

@@ -163,7 +163,8 @@ impl Recorder<'_> {
             let is_busy = refused.code == Code::TooManyRequests;
             let why =
                 format!("nothing was changed, because the audit log cannot be written: {}", refused.message);
-            if is_busy { Error::overloaded(why) } else { Error::deadline_exceeded(why) }
+            let error = if is_busy { Error::overloaded(why) } else { Error::deadline_exceeded(why) };
+            Error { disk_full: refused.is_disk_full(), ..error }
         })?;
         Ok(number.map_or(Announced::BelowLevel, |number| Announced::Intent { number, change_id }))
     }

@@ -3,11 +3,11 @@
 use ledgermq_common::GroupName;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
+use ledgermq_edge::request::wire::released::read_event;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
 use super::survey::Survey;
-use super::timeline::event_of;
 use crate::codes::{Event, MessageState};
 use crate::{Cluster, Result};
 
@@ -63,7 +63,7 @@ fn relevance(explanation: &wire::Explanation) -> u8 {
 /// The state only knows that a message is consumed or gone. The first page of its trace usually says how.
 fn refine(explanation: &mut wire::Explanation, trace: &wire::TraceMessageResponse, consumer_group: &str) {
     if matches!(MessageState::parse(&explanation.code), Some(MessageState::Expired | MessageState::Deleted)) {
-        let cause = trace.rows.iter().rev().find_map(|row| match event_of(row)? {
+        let cause = trace.rows.iter().rev().find_map(|row| match read_event(row)? {
             Event::Expired => Some(MessageState::Expired),
             Event::ExpiredBySize => Some(MessageState::DeletedBySize),
             Event::Purged => Some(MessageState::Purged),
@@ -76,7 +76,7 @@ fn refine(explanation: &mut wire::Explanation, trace: &wire::TraceMessageRespons
     }
     let mut end = None;
     for row in trace.rows.iter().filter(|row| row.consumer_group == consumer_group) {
-        match event_of(row) {
+        match read_event(row) {
             Some(Event::Acknowledged) => end = Some((MessageState::Acknowledged, row)),
             Some(Event::FilteredOut) => end = Some((MessageState::FilteredOut, row)),
             Some(Event::DeadLettered | Event::ForwardedToDeadLetters) => {

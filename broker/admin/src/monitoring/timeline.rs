@@ -1,10 +1,8 @@
 //! The trace of a message with a stable code for each event.
-//!
-//! The texts of a trace row are released JSON values, which no leader changes. So the codes are derived from them,
-//! and leaders of older releases need not know the codes.
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::times::date_of;
+use ledgermq_edge::request::wire::released::{read_event, read_event_number};
 use ledgermq_proto::admin as wire;
 
 use crate::codes::Event;
@@ -22,75 +20,13 @@ pub async fn show(cluster: &Cluster, request: wire::TraceMessageRequest) -> Resu
     })
 }
 
-/// `None` for a row of a later release.
-pub fn event_of(row: &wire::TraceRow) -> Option<Event> {
-    let says = |text: &str| row.detail.contains(text);
-    let decided = |producer, check, administrator| match (says("when asked"), says("administrator")) {
-        (true, _) => check,
-        (false, true) => administrator,
-        (false, false) => producer,
-    };
-    Some(match row.what.as_str() {
-        "stored" => Event::Stored,
-        "half stored" => Event::HalfStored,
-        "delayed" => Event::Delayed,
-        "sent again" => Event::DuplicateSend,
-        "carried" => Event::Relocated,
-        "committed" => decided(Event::Committed, Event::CommittedByCheck, Event::CommittedByAdmin),
-        "rolled back" => decided(Event::RolledBack, Event::RolledBackByCheck, Event::RolledBackByAdmin),
-        "decided again" => Event::DuplicateDecision,
-        "checked" => Event::Checked,
-        "parked" => Event::Parked,
-        "publish requested" => Event::PublishRequested,
-        "checks resumed" => Event::ChecksResumed,
-        "fired" => Event::Fired,
-        "recalled" => Event::Recalled,
-        "recall asked for" => Event::RecallTooLate,
-        "expired" if says("larger") => Event::ExpiredBySize,
-        "expired" if says("requested") => Event::Purged,
-        "expired" => Event::Expired,
-        _ if row.detail.ends_with("no effect") => Event::StaleRequest,
-        "delivered" => Event::Delivered,
-        "passed over" => Event::FilteredOut,
-        "acknowledged" => Event::Acknowledged,
-        "acknowledged again" => Event::DuplicateAck,
-        "invisible duration changed" => Event::LeaseChanged,
-        "suspended" => Event::Suspended,
-        "renewed" => Event::Renewed,
-        "released" => Event::Released,
-        "dead-lettered" if row.detail.starts_with("forwarded") => Event::ForwardedToDeadLetters,
-        "dead-lettered" => Event::DeadLettered,
-        "redriven" => Event::Redriven,
-        "skipped" => Event::Skipped,
-        "offset committed" if says("behind it") => Event::OffsetAfter,
-        "offset committed" => Event::OffsetBefore,
-        "group moved" if says("passed over") => Event::ResetAfter,
-        "group moved" => Event::ResetBefore,
-        _ => return None,
-    })
-}
-
 /// Adds the code and the description to a row of a trace.
 pub fn describe_event(row: wire::TraceRow) -> wire::TimelineEvent {
-    let Some(event) = event_of(&row) else {
+    let Some(event) = read_event(&row) else {
         let (code, description) = (row.what.replace([' ', '-'], "_"), row.detail.clone());
         return wire::TimelineEvent { code, description, number: None, row: Some(row) };
     };
-    let has_number = matches!(
-        event,
-        Event::Stored
-            | Event::HalfStored
-            | Event::Delayed
-            | Event::Checked
-            | Event::Parked
-            | Event::Redriven
-            | Event::OffsetAfter
-            | Event::OffsetBefore
-            | Event::ResetBefore
-            | Event::ResetAfter
-    );
-    let first_number = row.detail.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
-    let number: Option<u64> = first_number.filter(|_| has_number);
+    let number = read_event_number(event, &row);
     let description = description(event, &row, number.unwrap_or(0));
     wire::TimelineEvent { code: event.code().to_owned(), description, number, row: Some(row) }
 }

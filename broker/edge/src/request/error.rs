@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use ledgermq_common::quota::Throttled;
 
+use super::wire::released;
+pub use super::wire::released::DISK_FULL;
+
 macro_rules! codes {
     ($($number:literal $code:ident $name:literal,)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,9 +82,6 @@ impl Code {
     }
 }
 
-/// Part of the message of every request that is rejected for lack of disk space.
-pub const DISK_FULL: &str = "are nearly full";
-
 /// The answer to a request that is not carried out, for the client to read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", code.name())]
@@ -90,17 +90,25 @@ pub struct Refused {
     pub message: String,
     /// The rule and the retry delay, if a quota rejected the request.
     pub throttled: Option<Box<Throttled>>,
+    /// It was rejected for lack of disk space, for which there is no code.
+    pub disk_full: bool,
 }
 
 impl Refused {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), throttled: None }
+        let message = message.into();
+        // The executor still reports a full disk through this constructor.
+        let disk_full = code == Code::TooManyRequests && released::read_disk_full(&message);
+        Self { code, message, throttled: None, disk_full }
     }
 
-    /// Whether the disks are full. There is no code for that, so leaders of every release use the same
-    /// words.
+    /// `advice` says how much space is missing, and what to do.
+    pub fn disk_full(group: &str, advice: &str) -> Self {
+        Self { disk_full: true, ..Self::new(Code::TooManyRequests, released::write_disk_full(group, advice)) }
+    }
+
     pub fn is_disk_full(&self) -> bool {
-        self.code == Code::TooManyRequests && self.message.contains(DISK_FULL)
+        self.code == Code::TooManyRequests && self.disk_full
     }
 }
 
@@ -111,8 +119,9 @@ impl From<Throttled> for Refused {
         throttled.retry_after = Duration::from_millis(wait_ms.try_into().unwrap_or(u64::MAX));
         Self {
             code: Code::TooManyRequests,
-            message: throttled.to_string(),
+            message: released::write_throttled(&throttled),
             throttled: Some(Box::new(throttled)),
+            disk_full: false,
         }
     }
 }

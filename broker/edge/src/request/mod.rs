@@ -12,6 +12,7 @@ mod group_call;
 mod messages;
 pub mod records;
 pub mod topology;
+pub mod trace;
 pub mod transactions;
 mod turn;
 pub mod validate;

@@ -15,6 +15,7 @@ use ledgermq_admin::{AdminService, Error, ErrorKind};
 use ledgermq_common::FeatureLevel;
 use ledgermq_edge::Edge;
 use ledgermq_edge::request::CallContext;
+use ledgermq_edge::request::wire::released;
 use ledgermq_listener::ClientConnectInfo;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::admin_server::SERVICE_NAME;
@@ -197,5 +198,6 @@ pub fn error_of(status: Status) -> Error {
         }
         Code::Ok | Code::Unknown | Code::Internal | Code::Unavailable | Code::DataLoss => ErrorKind::Internal,
     };
-    Error { kind, message: status.message().to_owned() }
+    let disk_full = kind == ErrorKind::Overloaded && released::read_disk_full(status.message());
+    Error { kind, message: status.message().to_owned(), disk_full }
 }

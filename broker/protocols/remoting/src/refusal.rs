@@ -156,7 +156,7 @@ impl From<admin::Error> for Refusal {
             ErrorKind::Overloaded => Code::TooManyRequests,
             ErrorKind::Unsupported | ErrorKind::Internal => Code::InternalServerError,
         };
-        Refused::new(code, error.message).into()
+        Refused { disk_full: error.disk_full, ..Refused::new(code, error.message) }.into()
     }
 }
 
@@ -170,6 +170,14 @@ mod tests {
         assert_eq!(of(9_999), "request code 9999 is not supported by LedgerMQ");
         let remark = of(request::UPDATE_BROKER_CONFIG);
         assert!(remark.contains("25 UPDATE_BROKER_CONFIG is") && remark.contains("config check"), "{remark}");
+    }
+
+    #[test]
+    fn a_full_disk_has_the_same_code_after_an_admin_call() {
+        let full = Refused::disk_full("group-1", "free space");
+        assert_eq!(Refusal::from(full.clone()).code, response::SERVICE_NOT_AVAILABLE);
+        assert_eq!(Refusal::from(admin::Error::from(full)).code, response::SERVICE_NOT_AVAILABLE);
+        assert_eq!(Refusal::from(admin::Error::overloaded("busy")).code, response::SYSTEM_BUSY);
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::{Message, MessageType};
-use ledgermq_common::quota::Throttled;
 use ledgermq_common::recall_handle::RecallHandle;
 use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, TopicName};
@@ -21,11 +20,12 @@ use ledgermq_proto::peer::{
     SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
 };
 
+use super::released::{read_refused, write_refused};
 use super::{consumer_group, topic};
 use crate::request::wire::protobuf::{self, duration, ok, read_duration_ms, read_sent, resource, write_sent};
 use crate::request::{
-    Ack, AckEntry, BatchTopic, ChangeInvisible, Code, Delivered, GiveUp, GivenUp, LiteAction, LiteStart,
-    Recall, Refused, SendRequest, StoreBatch, Stored, StoredAs, topic_not_found, validate,
+    Ack, AckEntry, BatchTopic, ChangeInvisible, Delivered, GiveUp, GivenUp, LiteAction, LiteStart, Recall,
+    Refused, SendRequest, StoreBatch, Stored, StoredAs, topic_not_found, validate,
 };
 
 pub(super) fn write_send(send: &SendRequest) -> SendMessageRequest {
@@ -314,17 +314,6 @@ pub(super) fn write_lite_start(start: LiteStart) -> Option<rmq::OffsetOption> {
     Some(rmq::OffsetOption { offset_type: Some(offset_type) })
 }
 
-pub(super) fn write_refused(refused: &Refused) -> Status {
-    Status { code: refused.code.number(), message: refused.message.clone() }
-}
-
-pub(super) fn read_refused(status: Status) -> Refused {
-    let code = Code::from_number(status.code).unwrap_or(Code::InternalServerError);
-    // Nodes of every release send the rule and the delay of a quota in the message.
-    let throttled = Throttled::parse(&status.message).filter(|_| code == Code::TooManyRequests);
-    Refused { code, message: status.message, throttled: throttled.map(Box::new) }
-}
-
 /// Of a message that is not there the name is empty, which is refused.
 fn named<T>(
     of: Option<&rmq::Resource>,
@@ -338,6 +327,7 @@ mod tests {
     use ledgermq_common::{GroupId, ReceiptHandle};
 
     use super::*;
+    use crate::request::Code;
 
     fn handle() -> ReceiptHandle {
         ReceiptHandle {
@@ -399,14 +389,5 @@ mod tests {
             let send = read_send(request, 0, true, None).expect("a send");
             assert_eq!(send.messages[0].queue, Some(QueueId(3)), "its producer has chosen it");
         }
-    }
-
-    #[test]
-    fn the_retry_delay_of_a_quota_is_the_same_on_the_leader_and_after_forwarding() {
-        let (rule, detail) = ("produce:user:alice".to_owned(), "5 messages/s".to_owned());
-        let retry_after = std::time::Duration::from_micros(1_500);
-        let refused = Refused::from(Throttled { rule, detail, retry_after, is_paced: true });
-        assert_eq!(refused.throttled.as_ref().map(|by| by.retry_after.as_micros()), Some(2_000));
-        assert_eq!(read_refused(write_refused(&refused)), refused);
     }
 }

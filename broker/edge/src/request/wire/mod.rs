@@ -7,6 +7,7 @@ mod messages;
 pub mod placement;
 pub mod protobuf;
 mod records;
+pub mod released;
 pub mod stamp;
 pub mod topic_config;
 mod transactions;
@@ -525,7 +526,7 @@ pub(crate) fn not_executed(reason: NotExecuted) -> pb::ForwardReply {
 }
 
 pub(crate) fn refused(refusal: &Refused) -> pb::ForwardReply {
-    pb::ForwardReply { reply: Some(Reply::Refused(messages::write_refused(refusal))), places: Vec::new() }
+    pb::ForwardReply { reply: Some(Reply::Refused(released::write_refused(refusal))), places: Vec::new() }
 }
 
 pub(crate) fn read_reply(reply: pb::ForwardReply, arrival: Arrival) -> Result<GroupResponse, NotExecuted> {
@@ -614,7 +615,7 @@ pub(crate) fn read_reply(reply: pb::ForwardReply, arrival: Arrival) -> Result<Gr
         Reply::Consumer(reply) => consumers::read_reply(reply).ok_or_else(|| unknown("the content"))?,
         Reply::Done(pb::Done {}) => GroupResponse::Done,
         Reply::Moved(pb::Done {}) => GroupResponse::Moved,
-        Reply::Refused(status) => GroupResponse::Refused(messages::read_refused(status)),
+        Reply::Refused(status) => GroupResponse::Refused(released::read_refused(status)),
         Reply::NotExecuted(not_executed) => return Err(read_not_executed(not_executed)),
     })
 }

@@ -9,7 +9,7 @@ use ledgermq_proto::forward::record_request::{self as request, Request, Target};
 use ledgermq_records::{Batch, Tags};
 use tokio::time::Instant;
 
-use super::messages::{read_refused, write_refused};
+use super::released::{read_refused, write_refused};
 use super::{bounded, millis, topic};
 use crate::request::records::{
     Appended, BatchRejection, Bounds, Fetch, FetchQueue, FetchedBatch, FetchedQueue, NewBatch, Packed,
