@@ -142,7 +142,7 @@ pub const TIME_REWIND: FeatureLevel = FeatureLevel::new(5);
 /// The log records the [pauses](crate::pauses), so apply and a restored group know them.
 pub const RECORDED_PAUSES: FeatureLevel = FeatureLevel::new(5);
 
-/// A leader lists the subscribers of all topics in one pass (`broker/leader/src/progress.rs`).
+/// A leader lists the subscribers of all topics in one pass (`broker/leader/src/offsets/progress.rs`).
 pub const SUBSCRIBER_LISTS: FeatureLevel = FeatureLevel::new(5);
 
 /// The snapshots in an archive share their unchanged parts (`broker/backup/src/series.rs`).

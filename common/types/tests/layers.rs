@@ -30,6 +30,24 @@ const ADMIN: &str = "
     lib
     calls";
 
+const LEADER: &str = "
+    defects memory metrics agreement
+    kernel traffic
+    consumers timers transactions access
+    topics audit_log messages retention
+    offsets produce directory backup
+    coordinator record_batches
+    delivery kafka mqtt
+    growth histories
+    removal inspect
+    hosted
+    lib";
+
+#[test]
+fn the_leader_is_layered() {
+    check_layers("broker/leader/src", LEADER, &[]);
+}
+
 #[test]
 fn the_edge_is_layered() {
     check_layers("broker/edge/src", EDGE, &[]);
@@ -50,7 +68,7 @@ fn generic_code_does_not_import_the_kafka_and_mqtt_modules() {
         ("broker/state/src", "lib answer command/mod applied/mod applied/apply applied/record_batches"),
         (
             "broker/leader/src",
-            "lib background operations hosted_group users histories removal/survey inspect/history inspect/partition_history inspect/stats",
+            "hosted/mod hosted/executor hosted/operations hosted/background access/users histories/mod removal/survey inspect/mod inspect/history inspect/partition_history inspect/stats",
         ),
     ] {
         for (file, code) in sources(folder) {
@@ -89,8 +107,8 @@ fn check_layers(folder: &str, layers: &str, extensible: &[&str]) {
         for block in code.split("\nimpl").skip(1).filter_map(|rest| rest.split("\n}").next()) {
             let header = block.split(" {").next().unwrap_or_default();
             let name = first_word(header.rsplit([' ', ':']).next().unwrap_or_default());
-            let definitions =
-                ["struct _ ", "struct _(", "struct _<", "enum _ "].map(|form| form.replace('_', name));
+            let definitions = ["struct _ ", "struct _(", "struct _<", "enum _ ", "enum _<"]
+                .map(|form| form.replace('_', name));
             let defines = |code: &str| definitions.iter().any(|text| code.contains(text));
             let owners: Vec<_> =
                 files.iter().filter(|(_, code)| defines(code)).map(|(file, _)| first_word(file)).collect();

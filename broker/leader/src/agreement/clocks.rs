@@ -51,14 +51,14 @@ fn judge_in_group(
     last_seen: UnixMillis,
 ) -> (Verdict, Option<UnixMillis>) {
     let majority = others.len().div_ceil(2) + 1;
-    let mut heard = Vec::from_iter(others.iter().flatten().copied().chain([own]));
-    if heard.len() < majority {
+    let mut readings = Vec::from_iter(others.iter().flatten().copied().chain([own]));
+    if readings.len() < majority {
         return (Verdict::Unheard, None);
     }
-    heard.sort_by_key(|reading| reading.time);
+    readings.sort_by_key(|reading| reading.time);
     let mut outvoted_by = None;
-    for point in heard.iter().map(|reading| *reading.interval().start()) {
-        let agreeing = Vec::from_iter(heard.iter().filter(|reading| reading.interval().contains(&point)));
+    for point in readings.iter().map(|reading| *reading.interval().start()) {
+        let agreeing = Vec::from_iter(readings.iter().filter(|reading| reading.interval().contains(&point)));
         if agreeing.len() >= majority {
             if own.interval().contains(&point) {
                 return (Verdict::Agreed, Some(own.time));
@@ -69,7 +69,7 @@ fn judge_in_group(
     if outvoted_by.is_some() {
         return (Verdict::Outvoted, outvoted_by);
     }
-    let mut times = heard.iter().map(|reading| reading.time);
+    let mut times = readings.iter().map(|reading| reading.time);
     let earliest = times.find(|time| time.saturating_add_ms(OFFSET_MS_MAX) >= last_seen);
     (Verdict::Disputed, Some(earliest.unwrap_or(last_seen)))
 }

@@ -41,12 +41,12 @@ pub(super) fn rank(value: u64) -> u64 {
 /// settings. The latter must not block, and sides with the node that keeps the most.
 pub(super) fn allowed(own: &SharedSettings, others: &[Option<Option<&SharedSettings>>]) -> Allowed {
     let majority = others.len().div_ceil(2) + 1;
-    let heard = Vec::from_iter(others.iter().flatten().copied().chain([Some(own)]));
+    let reported = Vec::from_iter(others.iter().flatten().copied().chain([Some(own)]));
     let of_key = |&(limit, key): &(Limit, &str)| {
         let value_in = |settings: &SharedSettings| settings.get(key)?.parse::<u64>().ok();
-        let mut values = Vec::from_iter(heard.iter().flatten().filter_map(|settings| value_in(settings)));
+        let mut values = Vec::from_iter(reported.iter().flatten().filter_map(|settings| value_in(settings)));
         values.sort_by_key(|value| rank(*value));
-        values.resize(heard.len(), *values.last()?);
+        values.resize(reported.len(), *values.last()?);
         let of_majority = *values.get(majority - 1)?;
         Some((limit, std::cmp::max_by_key(of_majority, value_in(own)?, |value| rank(*value))))
     };

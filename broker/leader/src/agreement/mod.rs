@@ -20,9 +20,6 @@
 mod clocks;
 mod limits;
 mod pauses;
-pub(super) mod replica;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -101,7 +98,7 @@ pub struct Agreement {
 #[derive(Debug)]
 struct Inner {
     voters: BTreeMap<GroupId, Vec<NodeId>>,
-    peers: BTreeMap<NodeId, Heard>,
+    peers: BTreeMap<NodeId, PeerReport>,
     allowed: BTreeMap<GroupId, limits::Allowed>,
     /// By all nodes, which count where this one shares no group with another.
     allowed_by_nodes: limits::Allowed,
@@ -114,14 +111,14 @@ struct Inner {
 }
 
 #[derive(Debug)]
-struct Heard {
+struct PeerReport {
     profile: Profile,
     /// The elapsed time in the middle of the call.
     at: Duration,
     uncertainty: Duration,
 }
 
-impl Heard {
+impl PeerReport {
     fn advanced(&self, time: Option<UnixMillis>, elapsed: Duration) -> Option<UnixMillis> {
         let age = elapsed.saturating_sub(self.at);
         time.filter(|_| age <= READING_LIFETIME).map(|time| time.saturating_add_ms(millis(age)))
@@ -192,7 +189,7 @@ impl Agreement {
     pub fn hear(&self, peer: NodeId, profile: Profile, round_trip: Duration) {
         let uncertainty = round_trip / 2;
         let at = self.clock.source().elapsed().saturating_sub(uncertainty);
-        self.inner.lock().peers.insert(peer, Heard { profile, at, uncertainty });
+        self.inner.lock().peers.insert(peer, PeerReport { profile, at, uncertainty });
     }
 
     /// `voters` has the groups that this node hosts, and `nodes` all nodes of the cluster.
@@ -251,10 +248,10 @@ impl Agreement {
             let others =
                 voters.iter().filter(|voter| **voter != self.node).map(|voter| inner.peers.get(voter));
             // A release that does not tell its time abstains.
-            let others = others.filter(|heard| heard.is_none_or(|heard| heard.profile.system.is_some()));
-            Vec::from_iter(others.map(|heard| {
-                let time = heard?.advanced(heard?.profile.system, elapsed)?;
-                Some(Reading { time, uncertainty_ms: millis(heard?.uncertainty) })
+            let others = others.filter(|report| report.is_none_or(|report| report.profile.system.is_some()));
+            Vec::from_iter(others.map(|report| {
+                let time = report?.advanced(report?.profile.system, elapsed)?;
+                Some(Reading { time, uncertainty_ms: millis(report?.uncertainty) })
             }))
         };
         let last_seen = inner.timeline.last_seen().unwrap_or_default();
@@ -314,24 +311,24 @@ impl Agreement {
 
         let now = self.clock.now();
         standing.is_settled = majority.is_some_and(is_near)
-            && inner.confirmed_times(elapsed).all(|(heard, time)| heard.is_near(time, now));
+            && inner.confirmed_times(elapsed).all(|(report, time)| report.is_near(time, now));
         // An older release tells only the time that it uses.
-        let has_witness = inner.voting_peers().any(|heard| {
-            let Profile { system, confirmed, is_continuous, settings, .. } = &heard.profile;
-            let was_running = heard.at.saturating_sub(heard.profile.running) < self.started;
+        let has_witness = inner.voting_peers().any(|report| {
+            let Profile { system, confirmed, is_continuous, settings, .. } = &report.profile;
+            let was_running = report.at.saturating_sub(report.profile.running) < self.started;
             let time = if settings.is_some() {
                 confirmed.filter(|_| *is_continuous && was_running)
             } else {
                 *system
             };
-            heard.advanced(time, elapsed).is_some_and(|time| heard.is_near(time, now))
+            report.advanced(time, elapsed).is_some_and(|time| report.is_near(time, now))
         });
         if standing.confidence == Confidence::Confirmed {
             if has_witness {
                 inner.timeline.witness_start();
             }
-            let agreeing = inner.confirmed_times(elapsed).filter(|(heard, time)| heard.is_near(*time, now));
-            for pauses_ms in Vec::from_iter(agreeing.map(|(heard, _)| heard.profile.pauses_ms.clone())) {
+            let agreeing = inner.confirmed_times(elapsed).filter(|(report, time)| report.is_near(*time, now));
+            for pauses_ms in Vec::from_iter(agreeing.map(|(report, _)| report.profile.pauses_ms.clone())) {
                 inner.timeline.inherit(&pauses_ms);
             }
         }
@@ -353,9 +350,9 @@ impl Agreement {
         }
     }
 
-    fn allowed_by(&self, peers: &BTreeMap<NodeId, Heard>, voters: &[NodeId]) -> limits::Allowed {
+    fn allowed_by(&self, peers: &BTreeMap<NodeId, PeerReport>, voters: &[NodeId]) -> limits::Allowed {
         let others = voters.iter().filter(|voter| **voter != self.node);
-        let others = others.map(|voter| peers.get(voter).map(|heard| heard.profile.settings.as_ref()));
+        let others = others.map(|voter| peers.get(voter).map(|report| report.profile.settings.as_ref()));
         limits::allowed(&self.settings, &Vec::from_iter(others))
     }
 
@@ -380,17 +377,18 @@ impl Agreement {
     pub fn differing_settings(&self) -> Vec<String> {
         let (inner, elapsed) = (self.inner.lock(), self.clock.source().elapsed());
         let fresh =
-            inner.peers.iter().filter(|(_, heard)| elapsed.saturating_sub(heard.at) <= READING_LIFETIME);
-        let others = fresh.filter_map(|(node, heard)| Some((*node, heard.profile.settings.as_ref()?)));
+            inner.peers.iter().filter(|(_, report)| elapsed.saturating_sub(report.at) <= READING_LIFETIME);
+        let others = fresh.filter_map(|(node, report)| Some((*node, report.profile.settings.as_ref()?)));
         limits::differences(&self.settings, &Vec::from_iter(others))
     }
 
     /// The nodes, perhaps including this one, against whose clocks a majority agrees.
     pub fn outvoted(&self) -> Vec<NodeId> {
         let (inner, elapsed) = (self.inner.lock(), self.clock.source().elapsed());
-        let is_outvoted =
-            |heard: &Heard| heard.profile.is_outvoted && elapsed.saturating_sub(heard.at) <= READING_LIFETIME;
-        let peers = inner.peers.iter().filter(|(_, heard)| is_outvoted(heard)).map(|(node, _)| *node);
+        let is_outvoted = |report: &PeerReport| {
+            report.profile.is_outvoted && elapsed.saturating_sub(report.at) <= READING_LIFETIME
+        };
+        let peers = inner.peers.iter().filter(|(_, report)| is_outvoted(report)).map(|(node, _)| *node);
         peers.chain((self.standing().verdict == Verdict::Outvoted).then_some(self.node)).collect()
     }
 
@@ -422,13 +420,16 @@ impl Agreement {
 }
 
 impl Inner {
-    fn voting_peers(&self) -> impl Iterator<Item = &Heard> {
+    fn voting_peers(&self) -> impl Iterator<Item = &PeerReport> {
         let votes = |node: &NodeId| self.voters.values().any(|voters| voters.contains(node));
-        self.peers.iter().filter(move |(node, _)| votes(node)).map(|(_, heard)| heard)
+        self.peers.iter().filter(move |(node, _)| votes(node)).map(|(_, report)| report)
     }
 
-    fn confirmed_times(&self, elapsed: Duration) -> impl Iterator<Item = (&Heard, UnixMillis)> {
+    fn confirmed_times(&self, elapsed: Duration) -> impl Iterator<Item = (&PeerReport, UnixMillis)> {
         self.voting_peers()
-            .filter_map(move |heard| Some((heard, heard.advanced(heard.profile.confirmed, elapsed)?)))
+            .filter_map(move |report| Some((report, report.advanced(report.profile.confirmed, elapsed)?)))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -84,9 +84,9 @@ impl Timeline {
         let is_known = |pause: &Pause| {
             self.pauses.iter().any(|own| own.end_ms.get().abs_diff(pause.end_ms.get()) < PAUSE_MS_MIN)
         };
-        let told = Vec::from_iter(all.filter(|pause| missed.contains(&pause.end_ms) && !is_known(pause)));
-        if let Some(inherited) = self.inherited.as_mut().filter(|it| total_ms(it) < total_ms(&told)) {
-            *inherited = told;
+        let reported = Vec::from_iter(all.filter(|pause| missed.contains(&pause.end_ms) && !is_known(pause)));
+        if let Some(inherited) = self.inherited.as_mut().filter(|it| total_ms(it) < total_ms(&reported)) {
+            *inherited = reported;
         }
     }
 

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use ledgermq_common::steady_clock::TimeSource;
 
-use super::*;
+use super::{limits, *};
 
 const START_MS: u64 = 1_800_000_000_000;
 const HOUR_MS: i64 = 3_600_000;

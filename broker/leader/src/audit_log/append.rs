@@ -30,9 +30,11 @@ use ledgermq_state::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{check_available, outbox, read};
+use super::{AuditLog, check_available, outbox, read};
+use crate::agreement::Limit;
 use crate::defects::{self, Defect};
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
 
 const LOG_TARGET: &str = log_target!("audit_log::append");
 
@@ -54,11 +56,14 @@ type Reply = oneshot::Sender<Result<u64, Ended>>;
 
 /// The requests that wait for the next entry.
 #[derive(Default)]
-pub struct Submissions(Mutex<VecDeque<(Submission, Reply)>>);
+pub(super) struct Submissions(Mutex<VecDeque<(Submission, Reply)>>);
 
 /// Returns the number of the last event, or 0 if the outbox is all that this cluster can have.
-pub async fn append(hosted: &Arc<HostedGroup>, request: &wire::AppendAuditEvents) -> Result<u64, Ended> {
-    if check_available(hosted).is_err() {
+pub(crate) async fn append(
+    audit_log: &Arc<AuditLog>,
+    request: &wire::AppendAuditEvents,
+) -> Result<u64, Ended> {
+    if check_available(&audit_log.kernel).is_err() {
         return Ok(0);
     }
     let bad = |why: String| Refused::new(Code::BadRequest, why);
@@ -69,67 +74,70 @@ pub async fn append(hosted: &Arc<HostedGroup>, request: &wire::AppendAuditEvents
     let events = request.events.iter().map(|line| Event::parse(line.as_bytes()));
     let events: Vec<Event> =
         events.collect::<Result<_, _>>().map_err(|error| bad(format!("invalid audit event: {error}")))?;
-    events.iter().try_for_each(|event| check_room(hosted, event))?;
-    submit(hosted, Submission { events, bytes, outcome_within_ms: request.outcome_within_ms }).await
+    events.iter().try_for_each(|event| check_room(&audit_log.kernel, event))?;
+    submit(audit_log, Submission { events, bytes, outcome_within_ms: request.outcome_within_ms }).await
 }
 
 /// The last of the disk is for the changes that may free some of it, and for the outcomes of those that were begun.
-fn check_room(hosted: &HostedGroup, event: &Event) -> Result<(), Refused> {
+fn check_room(kernel: &Kernel, event: &Event) -> Result<(), Refused> {
     let may_free = !event.resource.starts_with("Group:") && !event.action.to_lowercase().contains("create");
     match event.kind {
         Kind::Intent if may_free => Ok(()),
         Kind::Change if event.intent.is_some() => Ok(()),
-        Kind::Intent | Kind::Change => hosted.check_room_for_little(),
-        _ => hosted.check_room_for_messages(),
+        Kind::Intent | Kind::Change => kernel.check_room_for_little(),
+        _ => kernel.check_room_for_messages(),
     }
 }
 
 /// Empties the outbox, and records what is due.
-pub(super) async fn settle(hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
-    let ((head, outbox), now) = (hosted.state.audit_log(1), hosted.now());
+pub(super) async fn settle(audit_log: &Arc<AuditLog>) -> Result<(), Ended> {
+    let ((head, outbox), now) = (audit_log.kernel.state.audit_log(1), audit_log.kernel.now());
     let is_overdue =
         head.open.values().any(|(_, due)| *due <= now) && !defects::is_active(Defect::OverdueIntentIgnored);
-    if is_overdue || !outbox.is_empty() || is_recovered(hosted, &head) {
-        submit(hosted, Submission::default()).await?;
+    if is_overdue || !outbox.is_empty() || is_recovered(&audit_log.kernel, &head) {
+        submit(audit_log, Submission::default()).await?;
     }
     Ok(())
 }
 
 /// Runs for as long as the home group is open. Without access control, it does not create the topic.
-pub async fn keep_audit_log(group: Weak<HostedGroup>, edge: Edge) {
+pub(crate) async fn keep_audit_log(weak: Weak<AuditLog>, edge: Edge) {
     loop {
         tokio::time::sleep(UPKEEP_INTERVAL).await;
-        let Some(hosted) = group.upgrade() else { return };
+        let Some(audit_log) = weak.upgrade() else { return };
         let cluster = edge.topology().cluster();
-        if cluster.as_deref().and_then(home_of).is_some_and(|home| home.id < hosted.id) {
+        if cluster.as_deref().and_then(home_of).is_some_and(|home| home.id < audit_log.kernel.id) {
             return;
         }
-        if !hosted.leads() {
-            hosted.sleep_until_leading().await;
-        } else if check_available(&hosted).is_ok()
-            && !hosted.holds_requests()
-            && (edge.guard().is_on() || hosted.state.audit_log(0).0.exists())
-            && let Err(ended) = settle(&hosted).await
+        if !audit_log.kernel.leads() {
+            let leading = audit_log.kernel.until_leading();
+            drop(audit_log);
+            leading.await;
+        } else if check_available(&audit_log.kernel).is_ok()
+            && !audit_log.kernel.holds_requests()
+            && (edge.guard().is_on() || audit_log.kernel.state.audit_log(0).0.exists())
+            && let Err(ended) = settle(&audit_log).await
         {
             tracing::debug!(target: LOG_TARGET, ?ended, "failed to append to the audit log; will retry");
         }
     }
 }
 
-async fn submit(hosted: &Arc<HostedGroup>, submission: Submission) -> Result<u64, Ended> {
+async fn submit(audit_log: &Arc<AuditLog>, submission: Submission) -> Result<u64, Ended> {
     let (reply, replied) = oneshot::channel();
-    hosted.audit_submissions.0.lock().push_back((submission, reply));
-    let leader = Arc::clone(hosted);
+    audit_log.submissions.0.lock().push_back((submission, reply));
+    let audit_log = Arc::clone(audit_log);
     // In a task, because it serves other callers too.
     tokio::spawn(async move {
         // Changes of users add to the outbox, which would make apply reject the entry.
-        let _turn = leader.user_change.lock().await;
-        let (submissions, replies) = take(&leader.audit_submissions);
+        let _turn = audit_log.access_control.user_change().lock().await;
+        let (submissions, replies) = take(&audit_log.submissions);
         if replies.is_empty() {
             return;
         }
-        let results =
-            write(&leader, &submissions).await.unwrap_or_else(|ended| vec![Err(ended); replies.len()]);
+        let results = write(&audit_log.kernel, &submissions)
+            .await
+            .unwrap_or_else(|ended| vec![Err(ended); replies.len()]);
         // A caller may have given up.
         replies.into_iter().zip(results).for_each(|(reply, result)| drop(reply.send(result)));
     });
@@ -150,14 +158,11 @@ fn take(Submissions(waiting): &Submissions) -> (Vec<Submission>, Vec<Reply>) {
     taken.into_iter().unzip()
 }
 
-async fn write(
-    hosted: &Arc<HostedGroup>,
-    submissions: &[Submission],
-) -> Result<Vec<Result<u64, Ended>>, Ended> {
-    let topic = prepare_topic(hosted).await?;
+async fn write(kernel: &Arc<Kernel>, submissions: &[Submission]) -> Result<Vec<Result<u64, Ended>>, Ended> {
+    let topic = prepare_topic(kernel).await?;
     loop {
-        let (head, outbox) = hosted.state.audit_log(UPKEEP_EVENTS_MAX);
-        let mut entry = Entry::after(hosted, topic, head, outbox.first().map(|(number, _)| *number));
+        let (head, outbox) = kernel.state.audit_log(UPKEEP_EVENTS_MAX);
+        let mut entry = Entry::after(kernel, topic, head, outbox.first().map(|(number, _)| *number));
         for (number, audited) in &outbox {
             if entry.bytes < ENTRY_BYTES {
                 entry.push(outbox::event_of(*number, audited));
@@ -166,10 +171,10 @@ async fn write(
         let moved = entry.messages.len();
         let mut results = None;
         if moved == outbox.len() && moved < UPKEEP_EVENTS_MAX {
-            entry.abandon_overdue(hosted).await?;
+            entry.abandon_overdue(kernel).await?;
             let results = results.insert(Vec::new());
             for submission in submissions {
-                results.push(entry.add(hosted, submission).await);
+                results.push(entry.add(kernel, submission).await);
             }
         }
         if entry.messages.is_empty() {
@@ -177,7 +182,7 @@ async fn write(
         }
         let head = AuditHead { next: entry.chain.next, hash: entry.chain.hash, ..entry.head };
         let command = encode_append_audit(entry.now, &head, moved as u64, &entry.messages);
-        match (hosted.propose_on_full_disk(command).await?, results) {
+        match (kernel.propose_on_full_disk(command).await?, results) {
             (Answer::Noted, Some(results)) => return Ok(results),
             (Answer::Noted | Answer::Refused(Refusal::AuditLogChanged), _) => {}
             (other, _) => return Err(unexpected("AppendAudit", &other)),
@@ -186,16 +191,16 @@ async fn write(
 }
 
 /// Creates the topic, or gives it the retention that a majority allows.
-async fn prepare_topic(hosted: &HostedGroup) -> Result<TopicId, Ended> {
-    let (limit, day_ms) = (crate::agreement::Limit::AuditRetentionDays, 24 * 60 * 60 * 1_000);
-    let is_agreed = hosted.may_delete();
+async fn prepare_topic(kernel: &Kernel) -> Result<TopicId, Ended> {
+    let (limit, day_ms) = (Limit::AuditRetentionDays, 24 * 60 * 60 * 1_000);
+    let is_agreed = kernel.may_delete();
     let retention_ms =
-        if is_agreed { hosted.limit(limit, day_ms, hosted.settings.audit_retention_ms) } else { 0 };
+        if is_agreed { kernel.limit(limit, day_ms, kernel.settings.audit_retention_ms) } else { 0 };
     let retention = if retention_ms == 0 { RETENTION_MS.to(-1) } else { RETENTION_MS.to(retention_ms) };
     let config = Values::from([PERM.to(perm::READ), CLEANUP_POLICY.to("DELETE"), retention]);
-    let command = match hosted.state.topic(AUDIT_TOPIC) {
+    let command = match kernel.state.topic(AUDIT_TOPIC) {
         Some(topic) => {
-            let kept = hosted.state.topic_retention(topic.id, 0);
+            let kept = kernel.state.topic_retention(topic.id, 0);
             if !is_agreed || (kept.is_own && kept.retention_ms == retention_ms) {
                 return Ok(topic.id);
             }
@@ -211,21 +216,21 @@ async fn prepare_topic(hosted: &HostedGroup) -> Result<TopicId, Ended> {
             config,
         }),
     };
-    match hosted.propose_on_full_disk(command.encode(hosted.now())).await? {
+    match kernel.propose_on_full_disk(command.encode(kernel.now())).await? {
         Answer::Topic { id, .. } => {
-            hosted.topics_changed();
+            kernel.topics_changed();
             Ok(id)
         }
         other => Err(unexpected("ConfigureTopic", &other)),
     }
 }
 
-fn identity(hosted: &HostedGroup) -> u64 {
-    hosted.group.identity().map_or(0, |identity| identity.id)
+fn identity(kernel: &Kernel) -> u64 {
+    kernel.group.identity().map_or(0, |identity| identity.id)
 }
 
-fn is_recovered(hosted: &HostedGroup, head: &AuditHead) -> bool {
-    head.exists() && head.identity != identity(hosted)
+fn is_recovered(kernel: &Kernel, head: &AuditHead) -> bool {
+    head.exists() && head.identity != identity(kernel)
 }
 
 /// A log entry that is being composed.
@@ -238,19 +243,14 @@ struct Entry {
 }
 
 impl Entry {
-    fn after(
-        hosted: &HostedGroup,
-        topic: TopicId,
-        mut head: AuditHead,
-        first_in_outbox: Option<u64>,
-    ) -> Self {
+    fn after(kernel: &Kernel, topic: TopicId, mut head: AuditHead, first_in_outbox: Option<u64>) -> Self {
         if !head.exists() {
             let first = first_in_outbox.unwrap_or(1);
-            let first_offset = hosted.state.queue_bounds(topic, QueueId(0)).map_or(0, |bounds| bounds.end);
-            head = AuditHead { topic, first, first_offset, next: first, identity: identity(hosted), ..head };
+            let first_offset = kernel.state.queue_bounds(topic, QueueId(0)).map_or(0, |bounds| bounds.end);
+            head = AuditHead { topic, first, first_offset, next: first, identity: identity(kernel), ..head };
         }
         let chain = Chain { first: head.first, next: head.next, hash: head.hash.clone() };
-        Self { now: hosted.now(), head, chain, messages: Vec::new(), bytes: 0 }
+        Self { now: kernel.now(), head, chain, messages: Vec::new(), bytes: 0 }
     }
 
     /// Returns the number of the event.
@@ -274,17 +274,17 @@ impl Entry {
     }
 
     /// Records a restore or recovery, and then the intents whose outcomes are overdue.
-    async fn abandon_overdue(&mut self, hosted: &Arc<HostedGroup>) -> Result<(), Ended> {
-        if let Some(identity) = hosted.group.identity().filter(|_| is_recovered(hosted, &self.head)) {
+    async fn abandon_overdue(&mut self, kernel: &Arc<Kernel>) -> Result<(), Ended> {
+        if let Some(identity) = kernel.group.identity().filter(|_| is_recovered(kernel, &self.head)) {
             let action = if identity.recoveries == 0 { "restore" } else { "recover" };
-            let parameters = fields(json!({ "group": hosted.name.as_str() }));
+            let parameters = fields(json!({ "group": kernel.name.as_str() }));
             self.push(Event::new(Kind::Recovery, AuditEvent::new(action, "Cluster:*", parameters)));
             self.head.identity = identity.id;
         }
         let overdue = self.head.open.iter().filter(|(_, (_, due))| *due <= self.now);
         for number in Vec::from_iter(overdue.map(|(number, _)| *number).take(UPKEEP_EVENTS_MAX)) {
             // The outcome names its intent, so an unreadable one must not stop the log. The read reports it.
-            let intent = read::event(hosted, self.head.clone(), number).await?.unwrap_or_default();
+            let intent = read::event(kernel, self.head.clone(), number).await?.unwrap_or_default();
             self.push(Event {
                 at_ms: 0,
                 kind: Kind::Change,
@@ -299,12 +299,12 @@ impl Entry {
         Ok(())
     }
 
-    async fn add(&mut self, hosted: &Arc<HostedGroup>, submission: &Submission) -> Result<u64, Ended> {
+    async fn add(&mut self, kernel: &Arc<Kernel>, submission: &Submission) -> Result<u64, Ended> {
         for event in &submission.events {
             if event.kind == Kind::Intent {
                 return self.open(event, submission);
             }
-            if !self.close(hosted, event).await? {
+            if !self.close(kernel, event).await? {
                 self.push(event.clone());
             }
         }
@@ -312,7 +312,7 @@ impl Entry {
     }
 
     /// Closes the intent of an outcome. Returns whether that outcome is known to be stored already.
-    async fn close(&mut self, hosted: &Arc<HostedGroup>, outcome: &Event) -> Result<bool, Ended> {
+    async fn close(&mut self, kernel: &Arc<Kernel>, outcome: &Event) -> Result<bool, Ended> {
         let Some(number) = outcome.intent else { return Ok(false) };
         // After a restore, the number may be another event's.
         match self.head.open.get(&number) {
@@ -321,7 +321,7 @@ impl Entry {
                 Ok(false)
             }
             None if number > self.head.abandoned => {
-                let intent = read::event(hosted, self.head.clone(), number).await?;
+                let intent = read::event(kernel, self.head.clone(), number).await?;
                 Ok(intent.is_some_and(|of| of.kind == Kind::Intent && of.change_id == outcome.change_id))
             }
             _ => Ok(false),

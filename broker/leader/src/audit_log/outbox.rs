@@ -7,16 +7,17 @@ use ledgermq_edge::policy::users::wire::write;
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{Answer, Audited, Command, Deed, NoteDeed};
 
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
 
 /// For a node that has not recorded an intent. `false`: the feature level is too low.
-pub async fn note(hosted: &HostedGroup, done: &wire::Deed) -> Result<bool, Ended> {
-    if hosted.state.feature_level() < features::ACCESS {
+pub(crate) async fn note(kernel: &Kernel, done: &wire::Deed) -> Result<bool, Ended> {
+    if kernel.state.feature_level() < features::ACCESS {
         return Ok(false);
     }
     let wire::Deed { by, from, what } = done.clone();
     let command = NoteDeed { deed: Deed { by, from, what } };
-    match hosted.propose(Command::NoteDeed(command).encode(hosted.now())).await? {
+    match kernel.propose(Command::NoteDeed(command).encode(kernel.now())).await? {
         Answer::Noted => Ok(true),
         other => Err(unexpected("NoteDeed", &other)),
     }

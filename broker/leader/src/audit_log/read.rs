@@ -13,10 +13,11 @@ use ledgermq_proto::admin as wire;
 use ledgermq_state::command::AuditHead;
 use ledgermq_state::tag_code;
 
-use super::{append, check_available, outbox};
-use crate::hosted_group::{Ended, HostedGroup};
-use crate::offsets::barrier;
-use crate::records::read_record;
+use super::{AuditLog, append, check_available, outbox};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
+use crate::kernel::records::read_record;
 
 const CHANGES_PER_PAGE_MAX: usize = 256;
 const EVENTS_PER_PAGE_MAX: usize = 1_000;
@@ -42,8 +43,8 @@ struct Page {
     retained: Range<u64>,
 }
 
-pub async fn list_events(
-    hosted: &Arc<HostedGroup>,
+pub(crate) async fn list_events(
+    audit_log: &Arc<AuditLog>,
     guard: &Guard,
     request: &wire::ListAuditEventsRequest,
 ) -> Result<wire::AuditEventPage, Ended> {
@@ -51,13 +52,13 @@ pub async fn list_events(
         let why = format!("kinds has \"{}\"; the kinds are {}", excerpt(kind), Kind::NAMES.join(", "));
         return Err(Refused::new(Code::BadRequest, why).into());
     }
-    barrier(hosted).await?;
-    check_available(hosted)?;
-    if !guard.is_on() && !hosted.state.audit_log(0).0.exists() {
+    barrier(&audit_log.kernel).await?;
+    check_available(&audit_log.kernel)?;
+    if !guard.is_on() && !audit_log.kernel.state.audit_log(0).0.exists() {
         let why = "there is no audit log, because access.mode is disabled";
         return Err(Refused::new(Code::PreconditionFailed, why).into());
     }
-    append::settle(hosted).await?;
+    append::settle(audit_log).await?;
     let numbers = match request.from {
         from @ 1.. if request.newest_first => 0..from.saturating_add(1),
         from => from..u64::MAX,
@@ -65,7 +66,8 @@ pub async fn list_events(
     let tag_codes = request.kinds.iter().map(|kind| tag_code(kind)).collect();
     let max = limited(request.max, EVENTS_PER_PAGE_MAX);
     let selection = Selection { numbers, newest_first: request.newest_first, tag_codes, max };
-    let Page { lines, next, retained } = page(hosted, hosted.state.audit_log(0).0, selection).await?;
+    let Page { lines, next, retained } =
+        page(&audit_log.kernel, audit_log.kernel.state.audit_log(0).0, selection).await?;
     let events =
         lines.into_iter().map(|line| String::from_utf8(line.into()).map_err(|error| invalid(&error)));
     let events = events.collect::<Result<_, _>>()?;
@@ -78,20 +80,20 @@ pub async fn list_events(
 }
 
 /// The changes that did not fail, the newest first: those of the outbox, and then those of the topic.
-pub async fn list_changes(
-    hosted: &Arc<HostedGroup>,
+pub(crate) async fn list_changes(
+    kernel: &Arc<Kernel>,
     request: &wire::ListAuditRequest,
 ) -> Result<wire::ListAuditResponse, Ended> {
     let max = limited(request.max, CHANGES_PER_PAGE_MAX);
     let before = if request.before == 0 { u64::MAX } else { request.before };
-    let waiting = hosted.state.audited(Some(before), max);
+    let waiting = kernel.state.audited(Some(before), max);
     let mut before = waiting.last().map_or(before, |(number, _)| *number);
     let mut events =
         Vec::from_iter(waiting.iter().map(|(number, audited)| outbox::event_of(*number, audited)));
     if events.len() < max {
         let (tag_codes, max) = (vec![tag_code(Kind::Change.name())], max - events.len());
         let selection = Selection { numbers: 0..before, newest_first: true, tag_codes, max };
-        let Page { lines, next, .. } = page(hosted, hosted.state.audit_log(0).0, selection).await?;
+        let Page { lines, next, .. } = page(kernel, kernel.state.audit_log(0).0, selection).await?;
         for line in lines {
             events.push(Event::parse(&line).map_err(|error| invalid(&error))?);
         }
@@ -103,7 +105,7 @@ pub async fn list_changes(
 
 /// `None` if it has expired or cannot be read.
 pub(super) async fn event(
-    hosted: &Arc<HostedGroup>,
+    kernel: &Arc<Kernel>,
     head: AuditHead,
     number: u64,
 ) -> Result<Option<Event>, Ended> {
@@ -113,7 +115,7 @@ pub(super) async fn event(
         tag_codes: Vec::new(),
         max: 1,
     };
-    match page(hosted, head, selection).await {
+    match page(kernel, head, selection).await {
         Ok(page) => Ok(page.lines.first().and_then(|line| Event::parse(line).ok())),
         Err(Ended::Refused(_)) => Ok(None),
         Err(ended) => Err(ended),
@@ -128,20 +130,20 @@ fn invalid(error: &dyn std::error::Error) -> Refused {
     Refused::new(Code::InternalServerError, format!("a stored audit event is invalid: {error}"))
 }
 
-async fn page(hosted: &Arc<HostedGroup>, head: AuditHead, selection: Selection) -> Result<Page, Ended> {
+async fn page(kernel: &Arc<Kernel>, head: AuditHead, selection: Selection) -> Result<Page, Ended> {
     if !head.exists() {
         return Ok(Page::default());
     }
-    let leader = Arc::clone(hosted);
-    Ok(hosted.beside.run(move || scan(&leader, &head, &selection)).await??)
+    let leader = Arc::clone(kernel);
+    Ok(kernel.blocking.run(move || scan(&leader, &head, &selection)).await??)
 }
 
-fn scan(hosted: &HostedGroup, head: &AuditHead, selection: &Selection) -> Result<Page, Refused> {
+fn scan(kernel: &Kernel, head: &AuditHead, selection: &Selection) -> Result<Page, Refused> {
     let (queue, Selection { numbers, newest_first, tag_codes, max }) = (QueueId(0), selection);
     let offset_of = |number: u64| QueueOffset(head.first_offset + number - head.first);
     let number_of = |offset: u64| head.first + offset.saturating_sub(head.first_offset);
     let start =
-        hosted.state.queue_bounds(head.topic, queue).map_or(head.next, |bounds| number_of(bounds.start));
+        kernel.state.queue_bounds(head.topic, queue).map_or(head.next, |bounds| number_of(bounds.start));
     let mut left = numbers.start.max(start)..numbers.end.min(head.next);
     let (mut lines, mut bytes) = (Vec::new(), 0);
     'steps: for _ in 0..STEPS_MAX {
@@ -151,9 +153,9 @@ fn scan(hosted: &HostedGroup, head: &AuditHead, selection: &Selection) -> Result
         let count = STEP_EVENTS.min(left.end - left.start);
         let step = if *newest_first { left.end - count..left.end } else { left.start..left.start + count };
         let (from, to) = (offset_of(step.start), offset_of(step.end));
-        let mut entries = hosted.state.read_queue(head.topic, queue, from, to, u32::MAX).messages;
+        let mut entries = kernel.state.read_queue(head.topic, queue, from, to, u32::MAX).messages;
         let has_expired =
-            || hosted.state.queue_bounds(head.topic, queue).is_some_and(|of| of.start > from.get());
+            || kernel.state.queue_bounds(head.topic, queue).is_some_and(|of| of.start > from.get());
         if entries.len() as u64 != count && !has_expired() {
             let why = format!("the index lacks audit events between {} and {}", step.start, step.end);
             return Err(Refused::new(Code::InternalServerError, why));
@@ -163,7 +165,7 @@ fn scan(hosted: &HostedGroup, head: &AuditHead, selection: &Selection) -> Result
         }
         for (offset, entry) in entries {
             if (tag_codes.is_empty() || tag_codes.contains(&entry.tag_code))
-                && let Some(message) = read_record(hosted, entry)?
+                && let Some(message) = read_record(kernel, entry)?
             {
                 bytes += message.body.len();
                 lines.push(message.body);

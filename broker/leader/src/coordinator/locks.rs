@@ -11,40 +11,49 @@ use ledgermq_edge::request::GroupResponse;
 use ledgermq_edge::request::coordinator::{QueueLocks, TopicQueue};
 use ledgermq_state::{Answer, ClientHash, Command, TopicId, UnlockQueues, UnlockedQueue};
 
-use super::enter_term;
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
-use crate::offsets::barrier;
+use super::{Coordinator, enter_term};
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::leadership::barrier;
 
 const LOG_TARGET: &str = log_target!("coordinator::locks");
 
 /// Responds with the queues that the client owns now. A queue that does not exist has no owner.
-pub(super) async fn lock(hosted: &HostedGroup, locks: &QueueLocks) -> Result<GroupResponse, Ended> {
-    let group = hosted.consumer_group_or_create(&locks.consumer_group).await?;
-    let named = by_id(hosted, locks);
+pub(crate) async fn lock(coordinator: &Coordinator, locks: &QueueLocks) -> Result<GroupResponse, Ended> {
+    let group = coordinator.consumers.consumer_group_or_create(&locks.consumer_group).await?;
+    let named = by_id(&coordinator.kernel, locks);
     // A deposed leader must not renew locks.
-    barrier(hosted).await?;
-    enter_term(hosted);
+    barrier(&coordinator.kernel).await?;
+    enter_term(coordinator);
     let queues: Vec<_> = named.keys().copied().collect();
-    let plan = hosted.state.plan_locks(group.id, ClientHash::of(&locks.client_id), &queues, hosted.now());
+    let plan = coordinator.kernel.state.plan_locks(
+        group.id,
+        ClientHash::of(&locks.client_id),
+        &queues,
+        coordinator.kernel.now(),
+    );
     let outcomes = match &plan.command {
         None => Vec::new(),
-        Some(command) => match hosted.propose(command.encode(hosted.now())).await? {
+        Some(command) => match coordinator.kernel.propose(command.encode(coordinator.kernel.now())).await? {
             Answer::QueuesLocked(outcomes) => outcomes,
             other => return Err(unexpected("LockQueues", &other)),
         },
     };
     if let Some(contest) = &plan.contest {
         // The client must learn which queues it got even if this fails. Its next request proposes it again.
-        if let Err(ended) = hosted.propose(contest.encode(hosted.now())).await {
-            tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?ended, "failed to mark queue locks as contested");
+        if let Err(ended) = coordinator.kernel.propose(contest.encode(coordinator.kernel.now())).await {
+            tracing::debug!(
+                target: LOG_TARGET, group = %coordinator.kernel.name, ?ended,
+                "failed to mark queue locks as contested"
+            );
         }
     }
     let locked = plan.locked(&outcomes).into_iter().filter_map(|queue| named.get(&queue).copied());
     Ok(GroupResponse::Locked(locked.cloned().collect()))
 }
 
-pub(super) async fn unlock(hosted: &HostedGroup, locks: &QueueLocks) -> Result<GroupResponse, Ended> {
-    let Some(group) = hosted.state.consumer_group(locks.consumer_group.as_str()) else {
+pub(crate) async fn unlock(kernel: &Kernel, locks: &QueueLocks) -> Result<GroupResponse, Ended> {
+    let Some(group) = kernel.state.consumer_group(locks.consumer_group.as_str()) else {
         return Ok(GroupResponse::Done);
     };
     // The front has completed the client's last commit before this request.
@@ -52,16 +61,16 @@ pub(super) async fn unlock(hosted: &HostedGroup, locks: &QueueLocks) -> Result<G
     let command = UnlockQueues {
         consumer_group: group.id,
         client: ClientHash::of(&locks.client_id),
-        queues: by_id(hosted, locks).into_keys().map(unlocked).collect(),
+        queues: by_id(kernel, locks).into_keys().map(unlocked).collect(),
     };
-    match hosted.propose(Command::UnlockQueues(command).encode(hosted.now())).await? {
+    match kernel.propose(Command::UnlockQueues(command).encode(kernel.now())).await? {
         Answer::QueuesUnlocked(_) => Ok(GroupResponse::Done),
         other => Err(unexpected("UnlockQueues", &other)),
     }
 }
 
 /// The queues of the topics that exist, without duplicates.
-fn by_id<'a>(hosted: &HostedGroup, locks: &'a QueueLocks) -> BTreeMap<(TopicId, QueueId), &'a TopicQueue> {
-    let keyed = |of: &'a TopicQueue| Some(((hosted.state.topic(of.topic.as_str())?.id, of.queue), of));
+fn by_id<'a>(kernel: &Kernel, locks: &'a QueueLocks) -> BTreeMap<(TopicId, QueueId), &'a TopicQueue> {
+    let keyed = |of: &'a TopicQueue| Some(((kernel.state.topic(of.topic.as_str())?.id, of.queue), of));
     locks.queues.iter().filter_map(keyed).collect()
 }

@@ -19,38 +19,40 @@ use ledgermq_edge::request::{Code, GroupResponse, Refused};
 use ledgermq_proto::admin::GroupMember;
 use ledgermq_proto::admin::group_member::TopicSubscription as ShownSubscription;
 use ledgermq_proto::peer::{MemberDetails, joined_member};
+use ledgermq_state as state;
 use ledgermq_state::{
-    self as state, Answer, ClientHash, Command, ConsumerGroupId, JoinOutcome, JoinedMember, Member,
-    TopicSettings, TopicSubscription,
+    Answer, ClientHash, Command, ConsumerGroupId, JoinOutcome, JoinedMember, Member, TopicSettings,
+    TopicSubscription,
 };
 
-use super::{enter_term, mode};
+use super::{Coordinator, enter_term, mode};
+use crate::consumers::termination::terminate;
 use crate::defects::{self, Defect};
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
-use crate::offsets::barrier;
-use crate::terminate;
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::leadership::barrier;
 
 const EXPIRED_PER_SWEEP_MAX: usize = 1_024;
 /// A client that keeps joining while it leaves remains a member.
 const LEAVE_ATTEMPTS_MAX: usize = 3;
 
-pub(super) async fn join(hosted: &HostedGroup, join: &JoinGroup) -> Result<GroupResponse, Ended> {
+pub(crate) async fn join(coordinator: &Coordinator, join: &JoinGroup) -> Result<GroupResponse, Ended> {
     let name = &join.consumer_group;
     let mut member = stored_member(join);
     member.check().map_err(|too_long| Refused::new(Code::BadRequest, too_long.to_string()))?;
-    let group = hosted.consumer_group_or_create(name).await?;
-    enter_term(hosted);
-    if hosted.state.pops(group.id) && !join.needs_offsets {
+    let group = coordinator.consumers.consumer_group_or_create(name).await?;
+    enter_term(coordinator);
+    if coordinator.kernel.state.pops(group.id) && !join.needs_offsets {
         member = member.popping();
     }
     // The mode changes first. Otherwise a concurrent describe would see this member and be rejected.
     let idle_because = if member.consumes_by_offset() {
-        mode::take_offsets(hosted, &group, ClientHash::of(&member.client_id)).await?
+        mode::take_offsets(coordinator, &group, ClientHash::of(&member.client_id)).await?
     } else {
         None
     };
-    if let Some(command) = hosted.state.plan_join(group.id, &member, hosted.now()) {
-        match hosted.propose(command.encode(hosted.now())).await? {
+    if let Some(command) = coordinator.kernel.state.plan_join(group.id, &member, coordinator.kernel.now()) {
+        match coordinator.kernel.propose(command.encode(coordinator.kernel.now())).await? {
             Answer::Joined(JoinOutcome::TooMany) => {
                 let message = format!(
                     "cannot join consumer group {name}: the limits are {GROUP_MEMBERS_MAX} members in a consumer \
@@ -65,9 +67,9 @@ pub(super) async fn join(hosted: &HostedGroup, join: &JoinGroup) -> Result<Group
     // Created now, because clients refresh the route of a missing topic only periodically.
     let retries = retry_topic(name.as_str());
     let reads_retries = member.subscriptions.iter().any(|wanted| wanted.topic == retries);
-    if reads_retries && hosted.state.topic(&retries).is_none() {
+    if reads_retries && coordinator.kernel.state.topic(&retries).is_none() {
         let retries = TopicName::parse(&retries).expect("a consumer group's name leaves room for the prefix");
-        hosted.create_topic(&retries, TopicSettings::normal(1)).await?;
+        coordinator.topics.create_topic(&retries, TopicSettings::normal(1)).await?;
     }
     Ok(GroupResponse::Joined(Joined { idle_because }))
 }
@@ -94,19 +96,27 @@ fn stored_member(join: &JoinGroup) -> Member {
     }
 }
 
-pub(super) async fn leave(hosted: &HostedGroup, leave: &LeaveGroup) -> Result<GroupResponse, Ended> {
-    let Some(group) = hosted.state.consumer_group(leave.consumer_group.as_str()) else {
+pub(crate) async fn leave(coordinator: &Coordinator, leave: &LeaveGroup) -> Result<GroupResponse, Ended> {
+    let Some(group) = coordinator.kernel.state.consumer_group(leave.consumer_group.as_str()) else {
         return Ok(GroupResponse::Done);
     };
     let (client, ended) = (ClientHash::of(&leave.client_id), leave.lost_connection.is_none());
     for _ in 0..LEAVE_ATTEMPTS_MAX {
-        let Some(JoinedMember { joined_at, member }) = hosted.state.member(group.id, client) else { break };
+        let Some(JoinedMember { joined_at, member }) = coordinator.kernel.state.member(group.id, client)
+        else {
+            break;
+        };
         if leave.lost_connection.is_some_and(|lost| lost != member.connection) {
             break;
         }
-        if remove(hosted, state::LeaveGroup { consumer_group: group.id, client, joined_at, ended }).await? {
+        if remove(
+            &coordinator.kernel,
+            state::LeaveGroup { consumer_group: group.id, client, joined_at, ended },
+        )
+        .await?
+        {
             if ended && member.receives() {
-                return terminate(hosted, client, Some(group.id)).await;
+                return terminate(&coordinator.consumers, client, Some(group.id)).await;
             }
             break;
         }
@@ -114,78 +124,86 @@ pub(super) async fn leave(hosted: &HostedGroup, leave: &LeaveGroup) -> Result<Gr
     Ok(GroupResponse::Done)
 }
 
-pub(super) async fn expire(hosted: &HostedGroup) -> Result<(), Ended> {
+pub(super) async fn expire(kernel: &Kernel) -> Result<(), Ended> {
     let early_ms = if defects::is_active(Defect::LiveMemberExpired) {
         ledgermq_common::limits::CLIENT_EXPIRY_MS
     } else {
         0
     };
-    for leave in hosted.state.silent_members(hosted.now().saturating_add_ms(early_ms), EXPIRED_PER_SWEEP_MAX)
+    for leave in kernel.state.silent_members(kernel.now().saturating_add_ms(early_ms), EXPIRED_PER_SWEEP_MAX)
     {
-        remove(hosted, leave).await?;
+        remove(kernel, leave).await?;
     }
     Ok(())
 }
 
 /// Returns `false` if the member has joined again in the meantime.
-async fn remove(hosted: &HostedGroup, leave: state::LeaveGroup) -> Result<bool, Ended> {
-    match hosted.propose(Command::LeaveGroup(leave).encode(hosted.now())).await? {
+async fn remove(kernel: &Kernel, leave: state::LeaveGroup) -> Result<bool, Ended> {
+    match kernel.propose(Command::LeaveGroup(leave).encode(kernel.now())).await? {
         Answer::Left(has_left) => Ok(has_left),
         other => Err(unexpected("LeaveGroup", &other)),
     }
 }
 
-pub(super) async fn describe(hosted: &HostedGroup, describe: &DescribeGroup) -> Result<GroupResponse, Ended> {
-    barrier(hosted).await?;
-    mode::check_offsets(hosted, &describe.consumer_group, describe.needs_offsets)?;
-    let Some(group) = hosted.state.consumer_group(describe.consumer_group.as_str()) else {
+pub(crate) async fn describe(
+    coordinator: &Coordinator,
+    describe: &DescribeGroup,
+) -> Result<GroupResponse, Ended> {
+    barrier(&coordinator.kernel).await?;
+    mode::check_offsets(coordinator, &describe.consumer_group, describe.needs_offsets)?;
+    let Some(group) = coordinator.kernel.state.consumer_group(describe.consumer_group.as_str()) else {
         return Ok(GroupResponse::Membership(Membership::default()));
     };
     // Read first, so that the generation is never newer than the members.
-    let generation =
-        Generation { term: hosted.term(), sequence: hosted.waiters.generations.sequence_of(group.id) };
-    let (client_ids, prefers_leases) = (ids(hosted, group.id), hosted.state.pops(group.id));
+    let generation = Generation {
+        term: coordinator.kernel.term(),
+        sequence: coordinator.kernel.waiters.generations.sequence_of(group.id),
+    };
+    let (client_ids, prefers_leases) =
+        (ids(&coordinator.kernel, group.id), coordinator.kernel.state.pops(group.id));
     Ok(GroupResponse::Membership(Membership { generation, client_ids, prefers_leases }))
 }
 
-pub fn ids(hosted: &HostedGroup, consumer_group: ConsumerGroupId) -> Vec<String> {
-    hosted.state.members(consumer_group).into_iter().map(|joined| joined.member.client_id).collect()
+pub(super) fn ids(kernel: &Kernel, consumer_group: ConsumerGroupId) -> Vec<String> {
+    kernel.state.members(consumer_group).into_iter().map(|joined| joined.member.client_id).collect()
 }
 
 /// The number of clients that [`shown`] lists.
-pub fn count(hosted: &HostedGroup, consumer_group: &str) -> u32 {
-    u32::try_from(shown(hosted, consumer_group).len()).unwrap_or(u32::MAX)
+pub(crate) fn count(coordinator: &Coordinator, consumer_group: &str) -> u32 {
+    u32::try_from(shown(coordinator, consumer_group).len()).unwrap_or(u32::MAX)
 }
 
 /// For administrators: the members, and the consumers that hold leases without having joined.
-pub fn shown(hosted: &HostedGroup, consumer_group: &str) -> Vec<GroupMember> {
-    let Some(group) = hosted.state.consumer_group(consumer_group) else { return Vec::new() };
-    let members = hosted.state.members(group.id).into_iter().map(|JoinedMember { member, .. }| {
-        let subscriptions = member.subscriptions.into_iter().map(|wanted| ShownSubscription {
-            topic: wanted.topic,
-            expression_type: wanted.expression_type,
-            expression: wanted.expression,
+pub(crate) fn shown(coordinator: &Coordinator, consumer_group: &str) -> Vec<GroupMember> {
+    let Some(group) = coordinator.kernel.state.consumer_group(consumer_group) else { return Vec::new() };
+    let members =
+        coordinator.kernel.state.members(group.id).into_iter().map(|JoinedMember { member, .. }| {
+            let subscriptions = member.subscriptions.into_iter().map(|wanted| ShownSubscription {
+                topic: wanted.topic,
+                expression_type: wanted.expression_type,
+                expression: wanted.expression,
+            });
+            let details = MemberDetails {
+                address: member.address,
+                language: member.language.into(),
+                version: member.version,
+                consume_type: member.consume_type.into(),
+                message_model: member.message_model.into(),
+                consume_from: member.consume_from.into(),
+            };
+            GroupMember {
+                client_id: member.client_id,
+                subscriptions: subscriptions.collect(),
+                ..joined_member(details)
+            }
         });
-        let details = MemberDetails {
-            address: member.address,
-            language: member.language.into(),
-            version: member.version,
-            consume_type: member.consume_type.into(),
-            message_model: member.message_model.into(),
-            consume_from: member.consume_from.into(),
-        };
-        GroupMember {
-            client_id: member.client_id,
-            subscriptions: subscriptions.collect(),
-            ..joined_member(details)
-        }
-    });
-    let listed = hosted.subscriptions.listed(group.id).into_iter();
-    let listed = listed.filter(|(client_id, _)| !hosted.state.is_member(group.id, ClientHash::of(client_id)));
+    let listed = coordinator.consumers.subscriptions().listed(group.id).into_iter();
+    let listed = listed
+        .filter(|(client_id, _)| !coordinator.kernel.state.is_member(group.id, ClientHash::of(client_id)));
     let others = listed.map(|(client_id, filters)| {
         let subscriptions = filters.into_iter().filter_map(|filter| {
             Some(ShownSubscription {
-                topic: hosted.state.topic_by_id(filter.topic)?.name,
+                topic: coordinator.kernel.state.topic_by_id(filter.topic)?.name,
                 expression_type: filter.expression_type.to_owned(),
                 expression: filter.expression,
             })

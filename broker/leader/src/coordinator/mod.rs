@@ -6,70 +6,59 @@
 //! | [`generations`] | which consumer groups must rebalance, and the long poll for that |
 //! | [`locks`] | exclusive ownership of queues |
 //! | [`mode`] | whether a consumer group is consumed by leases or by offsets |
-//! | [`transfer`] | what the leader writes to the log before it gives up leadership |
+//! | [`deletion`] | deletion of a consumer group without members |
 //!
 //! Members, locks and modes are replicated, and only their changes are log entries. Heartbeats and generations are in
 //! the leader's memory.
 
-mod generations;
-mod locks;
-pub(super) mod members;
-pub(super) mod mode;
-pub(super) mod transfer;
+pub(crate) mod deletion;
+pub(crate) mod generations;
+pub(crate) mod locks;
+pub(crate) mod members;
+pub(crate) mod mode;
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ledgermq_common::{Term, features};
+use ledgermq_common::Term;
 use ledgermq_edge::request::coordinator::CoordinatorRequest;
-use ledgermq_edge::request::{CallContext, Code, GroupResponse, Refused};
 use parking_lot::Mutex;
 use tokio::time::MissedTickBehavior;
 
-pub(super) use self::generations::Generations;
 use self::mode::LeaseActivity;
-use super::hosted_group::{Ended, HostedGroup};
-use super::{renewal, send_back};
+use crate::consumers::Consumers;
+use crate::kernel::Kernel;
+use crate::kernel::levels::check_coordinator_level;
+use crate::offsets::send_back;
+use crate::topics::Topics;
 
 const LOG_TARGET: &str = log_target!("coordinator");
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The coordinator's memory, which is valid for one term.
-#[derive(Debug, Default)]
-pub struct Coordinator {
+pub(crate) struct Coordinator {
+    kernel: Arc<Kernel>,
+    consumers: Arc<Consumers>,
+    topics: Arc<Topics>,
+    /// The term for which `leases` and the heartbeats in the state are valid.
     term: Mutex<Term>,
     leases: LeaseActivity,
 }
 
-pub async fn execute(
-    hosted: &HostedGroup,
-    context: &CallContext,
-    request: &CoordinatorRequest,
-) -> Result<GroupResponse, Ended> {
-    if !matches!(request, CoordinatorRequest::CheckOffsetsMode(_) | CoordinatorRequest::DeliveriesArrived(_))
-    {
-        check_level(hosted)?;
-    }
-    match request {
-        CoordinatorRequest::Join(join) => members::join(hosted, join).await,
-        CoordinatorRequest::Leave(leave) => members::leave(hosted, leave).await,
-        CoordinatorRequest::Describe(describe) => members::describe(hosted, describe).await,
-        CoordinatorRequest::CheckOffsetsMode(name) => {
-            mode::check_offsets(hosted, name, true)?;
-            Ok(GroupResponse::Done)
-        }
-        CoordinatorRequest::Watch(watch) => generations::watch(hosted, context, watch).await,
-        CoordinatorRequest::Lock(queues) => locks::lock(hosted, queues).await,
-        CoordinatorRequest::Unlock(queues) => locks::unlock(hosted, queues).await,
-        CoordinatorRequest::DeliveriesArrived(epochs) => {
-            Box::pin(renewal::renew_reported(hosted, epochs)).await
-        }
+impl Coordinator {
+    pub(crate) fn new(kernel: &Arc<Kernel>, consumers: &Arc<Consumers>, topics: &Arc<Topics>) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            consumers: Arc::clone(consumers),
+            topics: Arc::clone(topics),
+            term: Mutex::default(),
+            leases: LeaseActivity::default(),
+        })
     }
 }
 
 /// The label of the request in metrics.
-pub fn name_of(request: &CoordinatorRequest) -> &'static str {
+pub(crate) fn name_of(request: &CoordinatorRequest) -> &'static str {
     match request {
         CoordinatorRequest::Join(_) => "join_group",
         CoordinatorRequest::Leave(_) => "leave_group",
@@ -82,52 +71,41 @@ pub fn name_of(request: &CoordinatorRequest) -> &'static str {
     }
 }
 
-/// Rejects a request that needs the coordinator's commands while a replica may not know them.
-pub(super) fn check_level(hosted: &HostedGroup) -> Result<(), Refused> {
-    let (level, required) = (hosted.state.feature_level(), features::GROUP_COORDINATOR);
-    if level >= required {
-        return Ok(());
-    }
-    let message = format!(
-        "broker group {} is at feature level {level}, and coordinated consumer groups need level {required}: once \
-         all its brokers run this release, raise the level with `ledgermq admin cluster upgrade`",
-        hosted.name,
-    );
-    Err(Refused::new(Code::PreconditionFailed, message))
-}
-
 /// Discards the heartbeats of an earlier term. Call this before anything is renewed or expired.
-fn enter_term(hosted: &HostedGroup) {
-    let current = hosted.term();
-    let mut term = hosted.coordinator.term.lock();
+fn enter_term(coordinator: &Coordinator) {
+    let current = coordinator.kernel.term();
+    let mut term = coordinator.term.lock();
     if *term != current {
-        hosted.state.forget_heard();
-        hosted.coordinator.leases.reset();
+        coordinator.kernel.state.forget_heard();
+        coordinator.leases.reset();
         *term = current;
     }
 }
 
 /// While this node leads, expires members and locks, and redelivers retries that a change of mode left behind.
-pub async fn sweep_consumer_groups(hosted: Weak<HostedGroup>) {
+pub(crate) async fn sweep_consumer_groups(coordinator: Weak<Coordinator>) {
     let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         sweep.tick().await;
-        let Some(hosted) = hosted.upgrade() else { return };
-        hosted.state.watch_contested_locks(hosted.now());
-        if !hosted.leads() || check_level(&hosted).is_err() {
+        let Some(coordinator) = coordinator.upgrade() else { return };
+        coordinator.kernel.state.watch_contested_locks(coordinator.kernel.now());
+        if !coordinator.kernel.leads() || check_coordinator_level(&coordinator.kernel).is_err() {
             continue;
         }
-        enter_term(&hosted);
-        for consumer_group in hosted.state.groups_with_expired_locks(hosted.now()) {
-            hosted.waiters.generations.advance(consumer_group);
+        enter_term(&coordinator);
+        for consumer_group in coordinator.kernel.state.groups_with_expired_locks(coordinator.kernel.now()) {
+            coordinator.kernel.waiters.generations.advance(consumer_group);
         }
         let swept = async {
-            members::expire(&hosted).await?;
-            send_back::redeliver_by_leases(&hosted).await
+            members::expire(&coordinator.kernel).await?;
+            send_back::redeliver_by_leases(&coordinator.kernel).await
         };
         if let Err(ended) = swept.await {
-            tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?ended, "failed to sweep the consumer groups; will retry");
+            tracing::debug!(
+                target: LOG_TARGET, group = %coordinator.kernel.name, ?ended,
+                "failed to sweep the consumer groups; will retry"
+            );
         }
     }
 }

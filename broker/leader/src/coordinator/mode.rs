@@ -25,8 +25,10 @@ use ledgermq_state::{Answer, ClientHash, ConsumerGroupId, ConsumerGroupView, Gro
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
-use crate::long_poll::LongPoll;
+use super::Coordinator;
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::long_poll::LongPoll;
 
 const LOG_TARGET: &str = log_target!("coordinator::mode");
 
@@ -81,73 +83,77 @@ impl LeaseActivity {
 
 /// Changes the mode to offsets for a joining member. Returns the reason if that is not possible.
 pub(super) async fn take_offsets(
-    hosted: &HostedGroup,
+    coordinator: &Coordinator,
     group: &ConsumerGroupView,
     client: ClientHash,
 ) -> Result<Option<String>, Ended> {
     let is_leased =
-        hosted.coordinator.leases.is_recent(group.id) || hosted.state.others_receive(group.id, client);
-    let is_changed = change_to(hosted, group, GroupMode::Offsets, is_leased).await?;
-    Ok((!is_changed).then(|| why_idle(hosted, group, GroupMode::Offsets)))
+        coordinator.leases.is_recent(group.id) || coordinator.kernel.state.others_receive(group.id, client);
+    let is_changed = change_to(&coordinator.kernel, group, GroupMode::Offsets, is_leased).await?;
+    Ok((!is_changed).then(|| why_idle(coordinator, group, GroupMode::Offsets)))
 }
 
 /// Rejects a caller that would consume by offsets while consumers with leases have the group.
-pub(super) fn check_offsets(
-    hosted: &HostedGroup,
+pub(crate) fn check_offsets(
+    coordinator: &Coordinator,
     consumer_group: &ConsumerGroupName,
     needs_offsets: bool,
 ) -> Result<(), Refused> {
-    let Some(group) = hosted.state.consumer_group(consumer_group.as_str()) else { return Ok(()) };
+    let Some(group) = coordinator.kernel.state.consumer_group(consumer_group.as_str()) else { return Ok(()) };
     let has_idle_members =
-        || hosted.state.members(group.id).iter().any(|joined| joined.member.consumes_by_offset());
-    let is_excluded = hosted.state.group_mode(group.id) == GroupMode::Leases
-        && if hosted.state.pops(group.id) { needs_offsets } else { has_idle_members() };
+        || coordinator.kernel.state.members(group.id).iter().any(|joined| joined.member.consumes_by_offset());
+    let is_excluded = coordinator.kernel.state.group_mode(group.id) == GroupMode::Leases
+        && if coordinator.kernel.state.pops(group.id) { needs_offsets } else { has_idle_members() };
     if is_excluded {
-        return Err(Refused::new(Code::Forbidden, why_idle(hosted, &group, GroupMode::Offsets)));
+        return Err(Refused::new(Code::Forbidden, why_idle(coordinator, &group, GroupMode::Offsets)));
     }
     Ok(())
 }
 
 /// Waits until the group is consumed by leases, at most until `ends`.
-pub async fn take_leases(
-    hosted: &HostedGroup,
+pub(crate) async fn take_leases(
+    coordinator: &Coordinator,
     group: &ConsumerGroupView,
     client: ClientHash,
     ends: Instant,
 ) -> Result<(), Ended> {
-    if hosted.state.group_mode(group.id) != GroupMode::Leases {
-        let mut poll = LongPoll::new(hosted, ends, hosted.waiters.generations.subscribe());
+    if coordinator.kernel.state.group_mode(group.id) != GroupMode::Leases {
+        let mut poll =
+            LongPoll::new(&coordinator.kernel, ends, coordinator.kernel.waiters.generations.subscribe());
         let mut why = String::new();
         loop {
             if !poll.next().await? {
                 return Err(Refused::new(Code::MessageNotFound, why).into());
             }
-            if change_to(hosted, group, GroupMode::Leases, false).await? {
+            if change_to(&coordinator.kernel, group, GroupMode::Leases, false).await? {
                 break;
             }
-            why = why_idle(hosted, group, GroupMode::Leases);
+            why = why_idle(coordinator, group, GroupMode::Leases);
             poll.check_again_within(RECHECK_INTERVAL);
         }
     }
-    if !hosted.state.is_member(group.id, client) {
-        hosted.coordinator.leases.record(group.id);
+    if !coordinator.kernel.state.is_member(group.id, client) {
+        coordinator.leases.record(group.id);
     }
     Ok(())
 }
 
 /// Returns whether the group has the wanted mode afterwards.
 async fn change_to(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     group: &ConsumerGroupView,
     wanted: GroupMode,
     is_leased: bool,
 ) -> Result<bool, Ended> {
-    let plan = hosted.state.plan_mode(group.id, wanted, is_leased, hosted.now());
+    let plan = kernel.state.plan_mode(group.id, wanted, is_leased, kernel.now());
     let Some(command) = plan.command() else { return Ok(plan == ModePlan::InForce) };
-    match hosted.propose(command.encode(hosted.now())).await? {
+    match kernel.propose(command.encode(kernel.now())).await? {
         Answer::GroupMode(mode) if mode == wanted => {
             let consumer_group = &group.name;
-            tracing::info!(target: LOG_TARGET, group = %hosted.name, consumer_group, ?mode, "changed the mode of a consumer group");
+            tracing::info!(
+                target: LOG_TARGET, group = %kernel.name, consumer_group, ?mode,
+                "changed the mode of a consumer group"
+            );
             Ok(true)
         }
         Answer::GroupMode(_) => Ok(false),
@@ -156,11 +162,11 @@ async fn change_to(
 }
 
 /// Explains, and occasionally logs, why a consumer that wants this mode gets no messages.
-fn why_idle(hosted: &HostedGroup, group: &ConsumerGroupView, wanted: GroupMode) -> String {
+fn why_idle(coordinator: &Coordinator, group: &ConsumerGroupView, wanted: GroupMode) -> String {
     const LEASES: &str = "leases (the broker hands out single messages)";
     const OFFSETS: &str = "offsets (clients take queues and commit their position)";
     let (current, idle) = if wanted == GroupMode::Offsets { (LEASES, OFFSETS) } else { (OFFSETS, LEASES) };
-    let (setting, wait) = if hosted.state.pops(group.id) {
+    let (setting, wait) = if coordinator.kernel.state.pops(group.id) {
         ("is set to POP and ", "are gone".to_owned())
     } else {
         ("", format!("have been gone for {} s", EXPIRY.as_secs()))
@@ -170,8 +176,8 @@ fn why_idle(hosted: &HostedGroup, group: &ConsumerGroupView, wanted: GroupMode) 
          others {wait}, or can use another consumer group",
         group.name
     );
-    if hosted.coordinator.leases.should_log(group.id) {
-        tracing::warn!(target: LOG_TARGET, group = %hosted.name, "{why}");
+    if coordinator.leases.should_log(group.id) {
+        tracing::warn!(target: LOG_TARGET, group = %coordinator.kernel.name, "{why}");
     }
     why
 }

@@ -1,8 +1,9 @@
 //! The directory on the leaders (ADR 0083). The home group stores it, every broker group executes [`steps`] of its
 //! operations, and [`upkeep`] finishes what a requester left.
 
-pub(super) mod steps;
-pub(super) mod upkeep;
+pub(crate) mod catalog;
+pub(crate) mod steps;
+pub(crate) mod upkeep;
 
 use std::sync::Arc;
 
@@ -16,8 +17,10 @@ use ledgermq_state::{
     Answer, BrokerState, CatalogId, Command, ConsumerGroupId, OPEN_OPERATIONS_MAX, OpenOperation,
 };
 
-use super::catalog;
-use super::hosted_group::{Ended, HostedGroup, unexpected};
+use crate::consumers::Consumers;
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::topics::Topics;
 
 const OPERATIONS_PER_PAGE: usize = 16;
 const NAMES_PER_PAGE: usize = 4_096;
@@ -25,7 +28,23 @@ const NAMES_PER_PAGE: usize = 4_096;
 const TRAITS_PER_PAGE: usize = 256;
 const ERROR_CHARS_MAX: usize = 1_024;
 
-pub fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
+pub(crate) struct DirectoryHost {
+    kernel: Arc<Kernel>,
+    consumers: Arc<Consumers>,
+    topics: Arc<Topics>,
+}
+
+impl DirectoryHost {
+    pub(crate) fn new(kernel: &Arc<Kernel>, consumers: &Arc<Consumers>, topics: &Arc<Topics>) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            consumers: Arc::clone(consumers),
+            topics: Arc::clone(topics),
+        })
+    }
+}
+
+pub(crate) fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
     matches!(
         operation.kind,
         Some(
@@ -38,14 +57,14 @@ pub fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
     )
 }
 
-pub async fn execute(
-    hosted: &HostedGroup,
+pub(crate) async fn execute(
+    kernel: &Kernel,
     operation: &wire::DirectoryOperation,
 ) -> Result<wire::DirectoryPage, Ended> {
     match &operation.kind {
-        Some(Kind::Read(read)) => Ok(page(&hosted.state, &read.subjects)),
-        Some(Kind::Begin(of)) => begin(hosted, of).await,
-        Some(Kind::Complete(of)) => complete(hosted, of).await,
+        Some(Kind::Read(read)) => Ok(page(&kernel.state, &read.subjects)),
+        Some(Kind::Begin(of)) => begin(kernel, of).await,
+        Some(Kind::Complete(of)) => complete(kernel, of).await,
         Some(Kind::SetGroups(wire::GroupList { revision, groups, imported })) => {
             let record = |wire::GroupRecord { id, name, state }| GroupRecord {
                 id,
@@ -55,19 +74,19 @@ pub async fn execute(
             let groups = groups.iter().cloned().map(record).collect();
             let list = GroupList { revision: *revision, groups, imported: *imported };
             // Adding a broker group is a way out of a full disk.
-            propose(hosted, Command::SetGroups(list), true).await?;
-            Ok(page(&hosted.state, &[]))
+            propose(kernel, Command::SetGroups(list), true).await?;
+            Ok(page(&kernel.state, &[]))
         }
         Some(Kind::DescribeParts(of)) => {
-            let parts = of.names.iter().filter_map(|name| stamped_part(hosted, name)).collect();
+            let parts = of.names.iter().filter_map(|name| stamped_part(kernel, name)).collect();
             Ok(wire::DirectoryPage { parts, ..wire::DirectoryPage::default() })
         }
         Some(Kind::ReadHistories(_)) => {
-            let histories = hosted.state.histories_of_offsets(hosted.id).into_iter().collect();
+            let histories = kernel.state.histories_of_offsets(kernel.id).into_iter().collect();
             Ok(wire::DirectoryPage { histories, ..wire::DirectoryPage::default() })
         }
         Some(Kind::ReadTopicsOf(of)) => {
-            let page = hosted.state.catalog_topics_from(CatalogId(of.from), NAMES_PER_PAGE + 1);
+            let page = kernel.state.catalog_topics_from(CatalogId(of.from), NAMES_PER_PAGE + 1);
             let next = page.get(NAMES_PER_PAGE).map(|(id, _)| id.get());
             let entries = page.iter().map(|(_, topic)| &topic.entry);
             let with_part = entries
@@ -76,7 +95,7 @@ pub async fn execute(
             Ok(wire::DirectoryPage { is_supported: true, topics, next, ..wire::DirectoryPage::default() })
         }
         Some(Kind::ReadTraits(from)) => {
-            let page = hosted.state.consumer_group_traits(ConsumerGroupId(*from), TRAITS_PER_PAGE + 1);
+            let page = kernel.state.consumer_group_traits(ConsumerGroupId(*from), TRAITS_PER_PAGE + 1);
             let next = page.get(TRAITS_PER_PAGE).map(|(id, ..)| id.get());
             let traits =
                 page.into_iter().take(TRAITS_PER_PAGE).map(|(_, name, is_automatic, forbidden_topics)| {
@@ -92,37 +111,37 @@ pub async fn execute(
     }
 }
 
-fn stamped_part(hosted: &HostedGroup, name: &str) -> Option<wire::StampedPart> {
-    let stamp = hosted.state.topic(name)?.stamp;
+fn stamped_part(kernel: &Kernel, name: &str) -> Option<wire::StampedPart> {
+    let stamp = kernel.state.topic(name)?.stamp;
     let (epoch, groups) = stamp.map(|stamp| (stamp.epoch, stamp.groups.clone())).unwrap_or_default();
-    Some(wire::StampedPart { part: Some(catalog::part(hosted, name)?), epoch, groups })
+    Some(wire::StampedPart { part: Some(catalog::part(kernel, name)?), epoch, groups })
 }
 
-async fn begin(hosted: &HostedGroup, begin: &Begin) -> Result<wire::DirectoryPage, Ended> {
+async fn begin(kernel: &Kernel, begin: &Begin) -> Result<wire::DirectoryPage, Ended> {
     let Begin { subject, version, revision, plan, frees_space } = begin.clone();
     let subject = read_subject(subject.unwrap_or_default());
     let command = BeginOperation { subject, version: LogIndex(version), revision, plan };
-    propose(hosted, Command::BeginOperation(command), frees_space).await?;
-    Ok(page(&hosted.state, begin.subject.as_slice()))
+    propose(kernel, Command::BeginOperation(command), frees_space).await?;
+    Ok(page(&kernel.state, begin.subject.as_slice()))
 }
 
-async fn complete(hosted: &HostedGroup, complete: &Complete) -> Result<wire::DirectoryPage, Ended> {
+async fn complete(kernel: &Kernel, complete: &Complete) -> Result<wire::DirectoryPage, Ended> {
     let command = CompleteOperation {
         id: complete.id,
         changes: complete.change.iter().map(catalog::read_change).collect::<Result<_, _>>()?,
         error: complete.error.chars().take(ERROR_CHARS_MAX).collect(),
         newest_seen: complete.newest_seen,
     };
-    propose(hosted, Command::CompleteOperation(command), true).await?;
-    let error = hosted.state.operation_failure(complete.id).unwrap_or_default();
-    Ok(wire::DirectoryPage { error, ..page(&hosted.state, complete.subject.as_slice()) })
+    propose(kernel, Command::CompleteOperation(command), true).await?;
+    let error = kernel.state.operation_failure(complete.id).unwrap_or_default();
+    Ok(wire::DirectoryPage { error, ..page(&kernel.state, complete.subject.as_slice()) })
 }
 
-async fn propose(hosted: &HostedGroup, command: Command, uses_reserve: bool) -> Result<(), Ended> {
+async fn propose(kernel: &Kernel, command: Command, uses_reserve: bool) -> Result<(), Ended> {
     if !uses_reserve {
-        hosted.check_room_for_little()?;
+        kernel.check_room_for_little()?;
     }
-    match hosted.propose_on_full_disk(command.encode(hosted.now())).await? {
+    match kernel.propose_on_full_disk(command.encode(kernel.now())).await? {
         Answer::ConfigSet(true) => Ok(()),
         Answer::ConfigSet(false) => {
             let why = format!(

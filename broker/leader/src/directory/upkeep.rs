@@ -22,7 +22,8 @@ use ledgermq_state::command::Subject;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::hosted_group::HostedGroup;
+use super::{group_list, write_subject};
+use crate::kernel::Kernel;
 
 const LOG_TARGET: &str = log_target!("directory::upkeep");
 
@@ -32,16 +33,16 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs for as long as the broker group is open, and sleeps while this node does not lead it.
-pub async fn keep_directory(hosted: Weak<HostedGroup>, edge: Edge) {
-    let Some(mut leadership) = hosted.upgrade().map(|hosted| hosted.raft_leadership()) else { return };
+pub(crate) async fn keep_directory(kernel: Weak<Kernel>, edge: Edge) {
+    let Some(mut leadership) = kernel.upgrade().map(|kernel| kernel.raft_leadership()) else { return };
     // The topics up to this one have been imported.
     let mut imported = TopicId(0);
     while leadership.wait_for(|now| now.is_leader_ready).await.is_ok() {
-        let Some(hosted) = hosted.upgrade() else { return };
+        let Some(kernel) = kernel.upgrade() else { return };
         let work = join3(
-            resume_operations(&hosted, &edge),
-            keep_groups(&hosted, &edge),
-            import_own(&hosted, &edge, &mut imported),
+            resume_operations(&kernel, &edge),
+            keep_groups(&kernel, &edge),
+            import_own(&kernel, &edge, &mut imported),
         );
         tokio::select! {
             biased;
@@ -52,21 +53,21 @@ pub async fn keep_directory(hosted: Weak<HostedGroup>, edge: Edge) {
 }
 
 /// `None` while the broker groups are not known.
-fn is_home(hosted: &HostedGroup, edge: &Edge) -> Option<bool> {
-    Some(home_of(&*edge.topology().cluster()?)?.id == hosted.id)
+fn is_home(kernel: &Kernel, edge: &Edge) -> Option<bool> {
+    Some(home_of(&*edge.topology().cluster()?)?.id == kernel.id)
 }
 
-fn is_ready(hosted: &HostedGroup) -> bool {
-    hosted.state.feature_level() >= features::DIRECTORY && !hosted.holds_requests()
+fn is_ready(kernel: &Kernel) -> bool {
+    kernel.state.feature_level() >= features::DIRECTORY && !kernel.holds_requests()
 }
 
 /// Each operation has its own task, so one that waits for a broker group delays no other.
-async fn resume_operations(hosted: &HostedGroup, edge: &Edge) {
+async fn resume_operations(kernel: &Kernel, edge: &Edge) {
     let mut tasks: BTreeMap<u64, Option<AbortOnDropHandle<()>>> = BTreeMap::new();
-    while is_home(hosted, edge) != Some(false) {
+    while is_home(kernel, edge) != Some(false) {
         sleep(INTERVAL).await;
         let mut before = std::mem::take(&mut tasks);
-        for (id, open) in hosted.state.open_operations() {
+        for (id, open) in kernel.state.open_operations() {
             let start = || AbortOnDropHandle::new(tokio::spawn(resume(edge.clone(), open.subject.clone())));
             // The requester has one interval to itself.
             let task =
@@ -77,33 +78,39 @@ async fn resume_operations(hosted: &HostedGroup, edge: &Edge) {
 }
 
 async fn resume(edge: Edge, subject: Subject) {
-    let (context, subject) = (CallContext::internal(PLAN_TIMEOUT), super::write_subject(subject));
+    let (context, subject) = (CallContext::internal(PLAN_TIMEOUT), write_subject(subject));
     if let Err(refused) = edge.metadata().resume(&context, &subject).await {
-        tracing::warn!(target: LOG_TARGET, { subject.topic, subject.consumer_group, %refused }, "failed to finish a change; will retry");
+        tracing::warn!(
+            target: LOG_TARGET, { subject.topic, subject.consumer_group, %refused },
+            "failed to finish a change; will retry"
+        );
     }
 }
 
-async fn keep_groups(hosted: &HostedGroup, edge: &Edge) {
-    while is_home(hosted, edge) != Some(false) {
+async fn keep_groups(kernel: &Kernel, edge: &Edge) {
+    while is_home(kernel, edge) != Some(false) {
         // The list of a new cluster is due as soon as the group has its feature level.
-        while !hosted.has_begun() {
+        while !kernel.has_begun() {
             sleep(BEGIN_POLL).await;
         }
-        if is_ready(hosted)
-            && !edge.metadata().is_settled(&super::group_list(&hosted.state))
-            && let Err(error) = settle_groups(hosted, edge).await
+        if is_ready(kernel)
+            && !edge.metadata().is_settled(&group_list(&kernel.state))
+            && let Err(error) = settle_groups(kernel, edge).await
         {
-            tracing::debug!(target: LOG_TARGET, %error, "failed to update the directory's broker groups; will retry");
+            tracing::debug!(
+                target: LOG_TARGET, %error,
+                "failed to update the directory's broker groups; will retry"
+            );
         }
         sleep(INTERVAL).await;
     }
 }
 
-async fn settle_groups(hosted: &HostedGroup, edge: &Edge) -> ledgermq_admin::Result<()> {
+async fn settle_groups(kernel: &Kernel, edge: &Edge) -> ledgermq_admin::Result<()> {
     let (metadata, context) = (edge.metadata(), || CallContext::internal(CALL_TIMEOUT));
     // A revision is a log time in microseconds.
     let is_restored =
-        hosted.group.identity().is_some_and(|of| hosted.state.group_list().revision / 1_000 < of.restored_ms);
+        kernel.group.identity().is_some_and(|of| kernel.state.group_list().revision / 1_000 < of.restored_ms);
     let Some(list) = metadata.list_groups(&context(), is_restored).await? else { return Ok(()) };
     let cluster = edge.router().cluster(&context()).await?;
     for record in list.groups.iter().filter(|record| record.state() == GroupState::Joining) {
@@ -114,13 +121,16 @@ async fn settle_groups(hosted: &HostedGroup, edge: &Edge) -> ledgermq_admin::Res
     Ok(metadata.import_all().await?)
 }
 
-async fn import_own(hosted: &Arc<HostedGroup>, edge: &Edge, imported: &mut TopicId) {
-    let mut changes = hosted.topic_changes();
+async fn import_own(kernel: &Arc<Kernel>, edge: &Edge, imported: &mut TopicId) {
+    let mut changes = kernel.topic_changes();
     loop {
-        if is_ready(hosted)
-            && let Err(refused) = import_after(hosted, edge, imported).await
+        if is_ready(kernel)
+            && let Err(refused) = import_after(kernel, edge, imported).await
         {
-            tracing::debug!(target: LOG_TARGET, group = %hosted.name, %refused, "failed to import topics into the directory; will retry");
+            tracing::debug!(
+                target: LOG_TARGET, group = %kernel.name, %refused,
+                "failed to import topics into the directory; will retry"
+            );
             sleep(INTERVAL).await;
         }
         // Either is a reason to look again.
@@ -128,12 +138,12 @@ async fn import_own(hosted: &Arc<HostedGroup>, edge: &Edge, imported: &mut Topic
     }
 }
 
-async fn import_after(hosted: &HostedGroup, edge: &Edge, imported: &mut TopicId) -> Result<(), Refused> {
-    while let Some((last, names)) = hosted.state.unstamped_topics(*imported) {
+async fn import_after(kernel: &Kernel, edge: &Edge, imported: &mut TopicId) -> Result<(), Refused> {
+    while let Some((last, names)) = kernel.state.unstamped_topics(*imported) {
         if !names.is_empty() {
-            hosted.check_room_for_messages()?;
+            kernel.check_room_for_messages()?;
             let names = names.iter().filter_map(|name| TopicName::parse(name).ok()).collect();
-            edge.metadata().import_parts(&hosted.name, names).await?;
+            edge.metadata().import_parts(&kernel.name, names).await?;
         }
         *imported = last;
         tokio::task::yield_now().await;

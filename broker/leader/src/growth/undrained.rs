@@ -11,14 +11,15 @@ use futures_util::{StreamExt as _, stream};
 use ledgermq_common::{QueueOffset, features};
 use ledgermq_edge::Edge;
 use ledgermq_proto::admin as wire;
+use ledgermq_proto::admin::group_operation::Operation;
+use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_state::{Command, Generation, HoldCandidate, HoldMessageGroups, OrderKey};
 use tokio::time::sleep;
 
-use super::{
-    Answered, Ended, HostedGroup, IDLE_LOOK_AGAIN, NotNow, Operation, barrier, not_understood, operate,
-    topic_of,
-};
-use crate::order_keys;
+use super::{IDLE_LOOK_AGAIN, Resizer, StepFailed, not_understood, operate, topic_of};
+use crate::delivery::order_keys;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
 
 const LOG_TARGET: &str = log_target!("growth::undrained");
 
@@ -30,25 +31,31 @@ const KEYS_MAX: usize = 4_096;
 const MESSAGES_PER_READ: u32 = 64;
 const CANDIDATES_AT_ONCE: usize = 16;
 
-pub(super) async fn release_message_groups(hosted: &Weak<HostedGroup>, edge: &Edge) {
-    while let Some(hosted) = hosted.upgrade() {
-        let is_active = hosted.leads() && hosted.state.feature_level() >= features::HELD_MESSAGE_GROUPS;
-        let mut candidates = if is_active { hosted.state.hold_candidates() } else { Vec::new() };
-        candidates.retain(|of| hosted.subscriptions.has_members(of.drain.consumer_group, of.drain.topic));
+pub(super) async fn release_message_groups(resizer: &Weak<Resizer>, edge: &Edge) {
+    while let Some(resizer) = resizer.upgrade() {
+        let is_active =
+            resizer.kernel.leads() && resizer.kernel.state.feature_level() >= features::HELD_MESSAGE_GROUPS;
+        let mut candidates = if is_active { resizer.kernel.state.hold_candidates() } else { Vec::new() };
+        candidates.retain(|of| {
+            resizer.consumers.subscriptions().has_members(of.drain.consumer_group, of.drain.topic)
+        });
         let pause = if candidates.is_empty() { IDLE_LOOK_AGAIN } else { INTERVAL };
-        let group = &*hosted;
+        let group = &*resizer;
         let release = |candidate: HoldCandidate| async move {
             if let Err(why) = hold_only_undrained(group, edge, &candidate).await {
-                tracing::debug!(target: LOG_TARGET, topic = candidate.topic, %why, "failed to release message groups; will retry");
+                tracing::debug!(
+                    target: LOG_TARGET, topic = candidate.topic, %why,
+                    "failed to release message groups; will retry"
+                );
             }
         };
         stream::iter(candidates).for_each_concurrent(CANDIDATES_AT_ONCE, release).await;
-        drop(hosted);
+        drop(resizer);
         sleep(pause).await;
     }
 }
 
-async fn hold_only_undrained(hosted: &HostedGroup, edge: &Edge, of: &HoldCandidate) -> Result<(), NotNow> {
+async fn hold_only_undrained(resizer: &Resizer, edge: &Edge, of: &HoldCandidate) -> Result<(), StepFailed> {
     let mut command = HoldMessageGroups { drain: of.drain, held: BTreeMap::new() };
     for (group, through) in &of.groups {
         if edge.topology().is_removed(group) {
@@ -56,8 +63,8 @@ async fn hold_only_undrained(hosted: &HostedGroup, edge: &Edge, of: &HoldCandida
         }
         let (topic, consumer_group) = (of.topic.clone(), of.consumer_group.clone());
         let ask = wire::AskDrained { topic, consumer_group, generation: through.get() };
-        let listed = if *group == hosted.name {
-            list(hosted, &ask).await?
+        let listed = if *group == resizer.kernel.name {
+            list(resizer, &ask).await?
         } else if let Answered::Undrained(listed) =
             operate(edge, group, Operation::ListUndrained(ask)).await?
         {
@@ -73,19 +80,21 @@ async fn hold_only_undrained(hosted: &HostedGroup, edge: &Edge, of: &HoldCandida
             *oldest = Generation(generation).min(*oldest);
         }
     }
-    if !hosted.state.is_held(&command) {
-        hosted.propose(Command::HoldMessageGroups(command).encode(hosted.now())).await?;
+    if !resizer.kernel.state.is_held(&command) {
+        resizer.kernel.propose(Command::HoldMessageGroups(command).encode(resizer.kernel.now())).await?;
     }
     Ok(())
 }
 
-pub async fn list(
-    hosted: &HostedGroup,
+pub(crate) async fn list(
+    resizer: &Resizer,
     ask: &wire::AskDrained,
 ) -> Result<wire::UndrainedMessageGroups, Ended> {
-    barrier(hosted).await?;
-    let (topic, incomplete) = (topic_of(hosted, &ask.topic)?.id, wire::UndrainedMessageGroups::default());
-    let ranges = hosted.state.unconsumed_through(&ask.consumer_group, topic, Generation(ask.generation));
+    barrier(&resizer.kernel).await?;
+    let (topic, incomplete) =
+        (topic_of(&resizer.kernel, &ask.topic)?.id, wire::UndrainedMessageGroups::default());
+    let ranges =
+        resizer.kernel.state.unconsumed_through(&ask.consumer_group, topic, Generation(ask.generation));
     let ranges =
         ranges.filter(|all| all.iter().map(|(.., of)| of.end - of.start).sum::<u64>() <= MESSAGES_MAX);
     let Some(ranges) = ranges else { return Ok(incomplete) };
@@ -93,17 +102,16 @@ pub async fn list(
     for (generation, queue, range) in ranges {
         let (mut from, end) = (QueueOffset(range.start), QueueOffset(range.end));
         while from < end {
-            let read = hosted.state.read_queue(topic, queue, from, end, MESSAGES_PER_READ);
+            let read = resizer.kernel.state.read_queue(topic, queue, from, end, MESSAGES_PER_READ);
             let loading = {
-                let unknown = read
-                    .messages
-                    .iter()
-                    .filter(|(at, _)| hosted.order_keys.get(topic, queue, *at, || None).is_none());
-                hosted.load(unknown.map(|(_, entry)| (entry.physical, entry.record_bytes)))
+                let unknown = read.messages.iter().filter(|(at, _)| {
+                    resizer.delivery.order_keys().get(topic, queue, *at, || None).is_none()
+                });
+                resizer.kernel.load(unknown.map(|(_, entry)| (entry.physical, entry.record_bytes)))
             };
             loading.await;
             for (offset, entry) in read.messages {
-                let Some(key) = order_keys::read(hosted, topic, queue, offset, entry)? else {
+                let Some(key) = order_keys::read(&resizer.delivery, topic, queue, offset, entry)? else {
                     return Ok(incomplete);
                 };
                 generations.entry(key.get()).or_insert(generation.get());

@@ -5,19 +5,19 @@ use ledgermq_common::times::length_of;
 use ledgermq_proto::admin::Finding;
 use ledgermq_state::{QueueLag, TopicId};
 
-use crate::HostedGroup;
+use crate::kernel::Kernel;
 
 const PARTS_OF_RETENTION: u64 = 5;
 
 /// A finding without its consumer group. `detail` is the time within which the messages expire.
-pub fn finding(hosted: &HostedGroup, topic: TopicId, queues: &[QueueLag]) -> Option<Finding> {
-    let state = &hosted.state;
-    let retention_ms = state.topic_retention(topic, hosted.retention().retention_ms).retention_ms;
+pub(super) fn finding(kernel: &Kernel, topic: TopicId, queues: &[QueueLag]) -> Option<Finding> {
+    let state = &kernel.state;
+    let retention_ms = state.topic_retention(topic, kernel.retention().retention_ms).retention_ms;
     if retention_ms == 0 || !state.topic_config(topic).deletes_by_age() {
         return None;
     }
     let within_ms = retention_ms.div_ceil(PARTS_OF_RETENTION);
-    let stored_before = hosted.pauses().cutoff(retention_ms - within_ms);
+    let stored_before = kernel.pauses().cutoff(retention_ms - within_ms);
     let expiring = |lag: &QueueLag| {
         // One look at the index settles it for a queue whose consumers keep up.
         state.stored_at(topic, lag.queue, lag.first_open.get()).filter(|oldest| *oldest < stored_before)?;

@@ -9,8 +9,8 @@ use ledgermq_proto::admin::inspection::Subscription;
 use ledgermq_proto::admin::{Finding, Inspected};
 use ledgermq_state::{ConsumerGroupId, TopicId};
 
-use super::{expiry, partition_history, ranking, stats};
-use crate::HostedGroup;
+use super::{Inspector, expiry, partition_history, ranking, stats};
+use crate::kernel::Kernel;
 
 /// Of each code; those with the greatest counts.
 const FINDINGS_MAX: usize = 1_000;
@@ -22,13 +22,13 @@ const OPERATION_AGE_MS_MAX: u64 = 10_000;
 /// The subscriptions that are checked for expiring messages, of consumer groups and of partition groups each.
 const SUBSCRIPTIONS_MAX: usize = 50_000;
 
-pub fn check(hosted: &HostedGroup) -> Inspected {
-    let state = &hosted.state;
+pub(super) fn check(inspector: &Inspector) -> Inspected {
+    let state = &inspector.kernel.state;
     let counted = |problem: Problem, count: u64| (count > 0).then(|| Finding { count, ..problem.finding() });
     let mut findings = Vec::new();
     findings.extend(counted(Problem::TransactionsParked, state.parked_transactions() as u64));
     findings.extend(counted(Problem::TransactionConflicts, state.count_conflicts(|_| true) as u64));
-    let now = hosted.now();
+    let now = inspector.kernel.now();
     let old = state.transactions_begun_before(UnixMillis(now.get().saturating_sub(TRANSACTION_AGE_MS_MAX)));
     findings.extend(greatest(old.into_iter().map(|(detail, topic, started_at)| Finding {
         topic,
@@ -44,23 +44,23 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
     });
     findings.extend(greatest(open.filter(|finding| finding.count > OPERATION_AGE_MS_MAX)));
     if state.removal().stage != ledgermq_state::RemovalStage::Active {
-        findings.push(Finding { group: hosted.name.to_string(), ..Problem::GroupLeaving.finding() });
+        findings
+            .push(Finding { group: inspector.kernel.name.to_string(), ..Problem::GroupLeaving.finding() });
     } else if state.revoked_perm() & perm::WRITE != 0 {
-        findings.push(Finding { group: hosted.name.to_string(), ..Problem::WritesDisabled.finding() });
+        findings
+            .push(Finding { group: inspector.kernel.name.to_string(), ..Problem::WritesDisabled.finding() });
     }
-    findings.extend(greatest(ranking::dead_letters(hosted).map(|(consumer_group, count)| Finding {
-        consumer_group,
-        count,
-        ..Problem::DeadLetters.finding()
-    })));
     findings.extend(greatest(
-        hosted
-            .history
-            .growing()
-            .into_iter()
-            .filter_map(|lag| growing_lag(hosted, ConsumerGroupId(lag.consumer_group), TopicId(lag.topic))),
+        ranking::dead_letters(&inspector.kernel).map(|(consumer_group, count)| Finding {
+            consumer_group,
+            count,
+            ..Problem::DeadLetters.finding()
+        }),
     ));
-    if let Some([oldest, middle, newest]) = hosted.history.growth_samples() {
+    findings.extend(greatest(inspector.history.growing().into_iter().filter_map(|lag| {
+        growing_lag(&inspector.kernel, ConsumerGroupId(lag.consumer_group), TopicId(lag.topic))
+    })));
+    if let Some([oldest, middle, newest]) = inspector.history.growth_samples() {
         findings.extend(partition_history::growing(&oldest, &middle, &newest).into_iter().map(|lag| {
             Finding {
                 consumer_group: lag.consumer_group,
@@ -85,46 +85,46 @@ pub fn check(hosted: &HostedGroup) -> Inspected {
         count: groups as u64,
         ..Problem::TopicPartlyDeleted.finding()
     })));
-    findings.extend(hosted.differing_filters(FINDINGS_MAX).into_iter().map(|(consumer_group, topic, _)| {
-        Finding { consumer_group, topic, ..Problem::FiltersDiffer.finding() }
-    }));
+    findings.extend(inspector.consumers.differing_filters(FINDINGS_MAX).into_iter().map(
+        |(consumer_group, topic, _)| Finding { consumer_group, topic, ..Problem::FiltersDiffer.finding() },
+    ));
     findings.extend(greatest(state.subscriptions().take(SUBSCRIPTIONS_MAX).filter_map(|(group, topic)| {
-        let finding = expiry::finding(hosted, topic, &state.queue_lags(Some(group), topic, now))?;
+        let finding = expiry::finding(&inspector.kernel, topic, &state.queue_lags(Some(group), topic, now))?;
         Some(Finding { consumer_group: state.consumer_group_by_id(group)?.name, ..finding })
     })));
-    findings.extend(greatest(hosted.unread_losses().into_iter().map(|lost| Finding {
+    findings.extend(greatest(inspector.unread_losses().into_iter().map(|lost| Finding {
         consumer_group: lost.consumer_group,
         topic: lost.topic,
         count: lost.messages,
         ..Problem::MessagesExpired.finding()
     })));
-    findings.extend(greatest(hosted.size_losses().into_iter().map(|(topic, count)| Finding {
+    findings.extend(greatest(inspector.size_losses().into_iter().map(|(topic, count)| Finding {
         topic,
         count,
         ..Problem::MessagesDeletedBySize.finding()
     })));
-    let partition_subscriptions = stats::all_partition_subscriptions(hosted, SUBSCRIPTIONS_MAX);
+    let partition_subscriptions = stats::all_partition_subscriptions(inspector, SUBSCRIPTIONS_MAX);
     Inspected { findings, partition_subscriptions, ..Inspected::default() }
 }
 
 /// The second step, for partition groups, whose offsets only the home group has.
-pub fn check_subscriptions(hosted: &HostedGroup, subscriptions: &[Subscription]) -> Inspected {
+pub(super) fn check_subscriptions(kernel: &Kernel, subscriptions: &[Subscription]) -> Inspected {
     let findings = greatest(subscriptions.iter().filter_map(|of| {
-        let topic = hosted.state.topic(&of.topic)?.id;
-        let finding = expiry::finding(hosted, topic, &stats::partition_lags(hosted, topic, of))?;
+        let topic = kernel.state.topic(&of.topic)?.id;
+        let finding = expiry::finding(kernel, topic, &stats::partition_lags(kernel, topic, of))?;
         Some(Finding { consumer_group: of.consumer_group.clone(), ..finding })
     }));
     Inspected { findings, ..Inspected::default() }
 }
 
-fn growing_lag(hosted: &HostedGroup, group: ConsumerGroupId, topic: TopicId) -> Option<Finding> {
-    let queues = hosted.state.queue_lags(Some(group), topic, hosted.now());
-    if queues.iter().all(|queue| stats::age_ms(hosted, topic, queue) < LAG_AGE_MS_MIN) {
+fn growing_lag(kernel: &Kernel, group: ConsumerGroupId, topic: TopicId) -> Option<Finding> {
+    let queues = kernel.state.queue_lags(Some(group), topic, kernel.now());
+    if queues.iter().all(|queue| stats::age_ms(kernel, topic, queue) < LAG_AGE_MS_MIN) {
         return None;
     }
     Some(Finding {
-        consumer_group: hosted.state.consumer_group_by_id(group)?.name,
-        topic: hosted.state.topic_by_id(topic)?.name,
+        consumer_group: kernel.state.consumer_group_by_id(group)?.name,
+        topic: kernel.state.topic_by_id(topic)?.name,
         count: queues.iter().map(|queue| queue.messages()).sum(),
         ..Problem::LagGrowing.finding()
     })

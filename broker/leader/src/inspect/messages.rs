@@ -13,17 +13,18 @@ use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_state::{FoundRecord, PendingTimer};
 
 use super::selected_topic;
-use crate::message_query::{self, read_found};
-use crate::records::arrival;
-use crate::{Ended, HostedGroup};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::records::arrival;
+use crate::messages::message_query::{self, read_found};
 
 const TIMERS_PER_SCAN: usize = 4_096;
 /// A page of one topic ends early after this many scans.
 const SCANS_PER_PAGE_MAX: usize = 64;
 
-pub fn timers(hosted: &HostedGroup, request: &ReadTimers) -> Result<wire::Inspected, Ended> {
-    let only = selected_topic(hosted, &request.topic)?;
-    let mut page = wire::Inspected { total: hosted.state.timers_pending(), ..wire::Inspected::default() };
+pub(super) fn timers(kernel: &Kernel, request: &ReadTimers) -> Result<wire::Inspected, Ended> {
+    let only = selected_topic(kernel, &request.topic)?;
+    let mut page = wire::Inspected { total: kernel.state.timers_pending(), ..wire::Inspected::default() };
     let key = |(at, id): (UnixMillis, PhysicalOffset)| TimerKey {
         deliver_at_ms: at.get(),
         physical_offset: id.get(),
@@ -31,13 +32,13 @@ pub fn timers(hosted: &HostedGroup, request: &ReadTimers) -> Result<wire::Inspec
     let from = request.after.unwrap_or_default();
     let mut after = (UnixMillis(from.deliver_at_ms), PhysicalOffset(from.physical_offset));
     for _ in 0..SCANS_PER_PAGE_MAX {
-        let (timers, next) = hosted.state.timers_after(after, TIMERS_PER_SCAN);
+        let (timers, next) = kernel.state.timers_after(after, TIMERS_PER_SCAN);
         for timer in timers.iter().filter(|timer| only.is_none_or(|only| only == timer.topic)) {
             if page.timers.len() >= request.max as usize {
                 page.timers_read_to = Some(key(after));
                 return Ok(page);
             }
-            page.timers.extend(describe(hosted, timer)?);
+            page.timers.extend(describe(kernel, timer)?);
             after = (timer.deliver_at, timer.id);
         }
         let Some(next) = next else { return Ok(page) };
@@ -48,18 +49,18 @@ pub fn timers(hosted: &HostedGroup, request: &ReadTimers) -> Result<wire::Inspec
 }
 
 /// `None` if its topic was deleted, or it has just fired and expired.
-fn describe(hosted: &HostedGroup, timer: &PendingTimer) -> Result<Option<wire::Timer>, Ended> {
-    let Some(topic) = hosted.state.topic_by_id(timer.topic) else { return Ok(None) };
-    let record = FoundRecord::single(hosted.state.timer_place(timer.id), timer.record_bytes);
-    let Some(stored) = read_found(hosted, record)? else { return Ok(None) };
+fn describe(kernel: &Kernel, timer: &PendingTimer) -> Result<Option<wire::Timer>, Ended> {
+    let Some(topic) = kernel.state.topic_by_id(timer.topic) else { return Ok(None) };
+    let record = FoundRecord::single(kernel.state.timer_place(timer.id), timer.record_bytes);
+    let Some(stored) = read_found(kernel, record)? else { return Ok(None) };
     let handle = RecallHandle {
-        group: hosted.id,
-        topic_id: hosted.state.topic_of_recall_handle(topic.id, timer.id),
+        group: kernel.id,
+        topic_id: kernel.state.topic_of_recall_handle(topic.id, timer.id),
         deliver_at: timer.deliver_at,
         physical: timer.id,
     };
     Ok(Some(wire::Timer {
-        group: hosted.name.to_string(),
+        group: kernel.name.to_string(),
         origin_topic: stored.dead_letter.as_ref().map_or(&topic.name, |retry| &retry.topic_name).clone(),
         topic: topic.name,
         deliver_at_ms: timer.deliver_at.get(),
@@ -73,16 +74,16 @@ fn describe(hosted: &HostedGroup, timer: &PendingTimer) -> Result<Option<wire::T
     }))
 }
 
-pub fn newest(
-    hosted: &HostedGroup,
+pub(super) fn newest(
+    kernel: &Kernel,
     request: &wire::ListNewestMessagesRequest,
 ) -> Result<wire::QueryMessagesResponse, Ended> {
-    let state = &hosted.state;
+    let state = &kernel.state;
     let topic = state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
     let newest_of = |queues: Vec<QueueId>, each: u32| {
         let entries = queues.into_iter().flat_map(|queue| {
             let entries = state.last_messages(topic.id, queue, each).into_iter();
-            entries.map(move |(offset, entry)| (arrival(hosted, entry), queue, offset))
+            entries.map(move |(offset, entry)| (arrival(kernel, entry), queue, offset))
         });
         let mut entries: Vec<_> = entries.collect();
         entries.sort_unstable_by_key(|entry| Reverse(*entry));
@@ -99,7 +100,7 @@ pub fn newest(
             with_body: true,
             ..wire::QueryMessagesRequest::default()
         };
-        for mut message in message_query::query(hosted, &query)?.messages {
+        for mut message in message_query::query(kernel, &query)?.messages {
             // A copy, so that the page does not hold whole bodies.
             let start = message.body.get(..request.body_bytes_max as usize).unwrap_or(&message.body);
             message.body = Bytes::copy_from_slice(start);

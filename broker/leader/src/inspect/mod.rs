@@ -9,10 +9,13 @@
 //! | [`health`] | problems with transactions, topics and consumer groups; [`expiry`] finds messages about to expire |
 //! | [`search`] | the bodies of a range of time, which [`pattern`] compares |
 //! | [`tail`] | the next messages of each queue |
+//! | [`trace`], [`why`] | the history and the state of one message |
+//! | [`losses`] | messages that were deleted unread |
 
 mod expiry;
 mod health;
 mod history;
+mod losses;
 mod messages;
 mod partition_history;
 mod pattern;
@@ -20,6 +23,8 @@ mod ranking;
 mod search;
 mod stats;
 mod tail;
+pub(crate) mod trace;
+pub(crate) mod why;
 
 use std::sync::Arc;
 
@@ -29,78 +34,111 @@ use ledgermq_proto::admin::inspection::Kind;
 use ledgermq_state::TopicId;
 use tokio::sync::Semaphore;
 
-pub use self::history::History;
-use super::hosted_group::{Ended, HostedGroup};
+use crate::consumers::Consumers;
+use crate::coordinator::Coordinator;
+use crate::kafka::Kafka;
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::traffic::History;
 
 /// A step of a search takes a core and holds a decompressed batch, so the steps of all searches take turns.
 static SCANNING: Semaphore = Semaphore::const_new(1);
 
-pub async fn inspect(
-    hosted: &Arc<HostedGroup>,
+pub(crate) struct Inspector {
+    kernel: Arc<Kernel>,
+    history: Arc<History>,
+    consumers: Arc<Consumers>,
+    coordinator: Arc<Coordinator>,
+    kafka: Arc<Kafka>,
+}
+
+impl Inspector {
+    pub(crate) fn new(
+        kernel: &Arc<Kernel>,
+        history: &Arc<History>,
+        consumers: &Arc<Consumers>,
+        coordinator: &Arc<Coordinator>,
+        kafka: &Arc<Kafka>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            history: Arc::clone(history),
+            consumers: Arc::clone(consumers),
+            coordinator: Arc::clone(coordinator),
+            kafka: Arc::clone(kafka),
+        })
+    }
+}
+
+pub(crate) async fn inspect(
+    inspector: &Arc<Inspector>,
     request: &wire::Inspection,
 ) -> Result<wire::Inspected, Ended> {
     let kind = request.kind.clone();
     let kind =
         kind.ok_or_else(|| Refused::new(Code::NotImplemented, "this node does not know the inspection"))?;
-    off_thread(hosted, move |hosted| match kind {
-        Kind::RankTopics(request) => Ok(ranking::topics(hosted, &request)),
-        Kind::RankConsumerGroups(request) => ranking::consumer_groups(hosted, &request),
-        Kind::ReadStats(request) => Ok(stats::read(hosted, &request)),
-        Kind::ReadHistory(request) => history::read(hosted, &request),
-        Kind::CopySamples(after_ms) => Ok(hosted.history.samples_after(after_ms)),
-        Kind::ReadTimers(request) => messages::timers(hosted, &request),
-        Kind::CheckHealth(_) => Ok(health::check(hosted)),
-        Kind::CheckSubscriptions(of) => Ok(health::check_subscriptions(hosted, &of.subscriptions)),
+    off_thread(inspector, move |inspector| match kind {
+        Kind::RankTopics(request) => Ok(ranking::topics(inspector, &request)),
+        Kind::RankConsumerGroups(request) => ranking::consumer_groups(inspector, &request),
+        Kind::ReadStats(request) => Ok(stats::read(inspector, &request)),
+        Kind::ReadHistory(request) => history::read(inspector, &request),
+        Kind::CopySamples(after_ms) => Ok(inspector.history.samples_after(after_ms)),
+        Kind::ReadTimers(request) => messages::timers(&inspector.kernel, &request),
+        Kind::CheckHealth(_) => Ok(health::check(inspector)),
+        Kind::CheckSubscriptions(of) => Ok(health::check_subscriptions(&inspector.kernel, &of.subscriptions)),
     })
     .await
 }
 
-pub async fn newest_messages(
-    hosted: &Arc<HostedGroup>,
+pub(crate) async fn newest_messages(
+    inspector: &Arc<Inspector>,
     request: &wire::ListNewestMessagesRequest,
 ) -> Result<wire::QueryMessagesResponse, Ended> {
     let request = request.clone();
-    off_thread(hosted, move |hosted| messages::newest(hosted, &request)).await
+    off_thread(inspector, move |inspector| messages::newest(&inspector.kernel, &request)).await
 }
 
-pub async fn scan_bodies(
-    hosted: &Arc<HostedGroup>,
+pub(crate) async fn scan_bodies(
+    inspector: &Arc<Inspector>,
     request: &wire::ScanBodies,
 ) -> Result<wire::ScannedBodies, Ended> {
     let (request, turn) = (request.clone(), SCANNING.acquire().await);
-    off_thread(hosted, move |hosted| {
+    off_thread(inspector, move |inspector| {
         let _turn = turn;
-        Ok(search::scan(hosted, &request)?)
+        Ok(search::scan(&inspector.kernel, &request)?)
     })
     .await
 }
 
-pub async fn read_tail(hosted: &Arc<HostedGroup>, request: &wire::ReadTail) -> Result<wire::TailPart, Ended> {
+pub(crate) async fn read_tail(
+    inspector: &Arc<Inspector>,
+    request: &wire::ReadTail,
+) -> Result<wire::TailPart, Ended> {
     let request = request.clone();
-    off_thread(hosted, move |hosted| Ok(tail::read(hosted, &request)?)).await
+    off_thread(inspector, move |inspector| Ok(tail::read(&inspector.kernel, &request)?)).await
 }
 
-pub async fn count_messages(
-    hosted: &Arc<HostedGroup>,
+pub(crate) async fn count_messages(
+    inspector: &Arc<Inspector>,
     request: &wire::ShowMessageCountRequest,
 ) -> Result<wire::MessageCount, Ended> {
     let request = request.clone();
-    off_thread(hosted, move |hosted| Ok(search::count(hosted, &request)?)).await
+    off_thread(inspector, move |inspector| Ok(search::count(&inspector.kernel, &request)?)).await
 }
 
 /// Scans and reads of the disk must not delay the requests of clients.
 async fn off_thread<T: Send + 'static>(
-    hosted: &Arc<HostedGroup>,
-    read: impl FnOnce(&HostedGroup) -> Result<T, Ended> + Send + 'static,
+    inspector: &Arc<Inspector>,
+    read: impl FnOnce(&Inspector) -> Result<T, Ended> + Send + 'static,
 ) -> Result<T, Ended> {
-    let shared = Arc::clone(hosted);
-    hosted.beside.run(move || read(&shared)).await?
+    let shared = Arc::clone(inspector);
+    inspector.kernel.blocking.run(move || read(&shared)).await?
 }
 
 /// `None` for the empty name, which selects all topics.
-fn selected_topic(hosted: &HostedGroup, name: &str) -> Result<Option<TopicId>, Refused> {
+fn selected_topic(kernel: &Kernel, name: &str) -> Result<Option<TopicId>, Refused> {
     if name.is_empty() {
         return Ok(None);
     }
-    hosted.state.topic(name).map(|topic| Some(topic.id)).ok_or_else(|| topic_not_found(name))
+    kernel.state.topic(name).map(|topic| Some(topic.id)).ok_or_else(|| topic_not_found(name))
 }

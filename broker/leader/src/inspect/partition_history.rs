@@ -8,7 +8,7 @@ use ledgermq_proto::admin::inspection::ReadHistory;
 use crate::kafka::partition_groups::lag::key_of;
 
 /// Adds the subscriptions that the request selects.
-pub fn add_to(point: &mut HistoryPoint, lags: &PartitionLags, request: &ReadHistory) {
+pub(super) fn add_to(point: &mut HistoryPoint, lags: &PartitionLags, request: &ReadHistory) {
     let ReadHistory { topic, consumer_group } = request;
     point.partial |= !lags.complete;
     if topic.is_empty() && consumer_group.is_empty() {
@@ -31,7 +31,7 @@ pub fn add_to(point: &mut HistoryPoint, lags: &PartitionLags, request: &ReadHist
 }
 
 /// The subscriptions whose lag rose from each sample to the next, and that have not yet consumed the lag of `middle`.
-pub fn growing(oldest: &Sample, middle: &Sample, newest: &Sample) -> Vec<PartitionLag> {
+pub(super) fn growing(oldest: &Sample, middle: &Sample, newest: &Sample) -> Vec<PartitionLag> {
     let is_growing = |lag: &&PartitionLag| {
         find(middle, lag).is_some_and(|before| {
             find(oldest, lag).map_or(0, |first| first.messages) < before.messages

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 /// The header of a schema registry: a zero byte and the schema id.
 const HEADER_BYTES: usize = 5;
 
-pub struct Pattern<'p> {
+pub(super) struct Pattern<'p> {
     text: Finder<'p>,
     field: &'p str,
 }

@@ -10,8 +10,9 @@ use ledgermq_proto::admin::inspection::{RankConsumerGroups, RankTopics};
 use ledgermq_proto::admin::{ConsumerGroupOrder, Inspected, TopicOrder};
 use ledgermq_state::{ConsumerGroupId, TopicId};
 
-use super::{selected_topic, stats};
-use crate::{Ended, HostedGroup};
+use super::{Inspector, selected_topic, stats};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
 
 /// Up to this many matches are all returned, so that the admin service can merge and count them exactly.
 const RANKED_MAX: usize = 20_000;
@@ -67,28 +68,28 @@ impl<'a> Ranking<'a> {
     }
 }
 
-pub fn topics(hosted: &HostedGroup, request: &RankTopics) -> Inspected {
+pub(super) fn topics(inspector: &Inspector, request: &RankTopics) -> Inspected {
     let order = request.order();
     let mut values: HashMap<TopicId, u64> = HashMap::new();
     match order {
         TopicOrder::Name | TopicOrder::Messages => {}
         TopicOrder::Rate => {
-            for flow in &hosted.history.current(hosted.now()).flows {
+            for flow in &inspector.history.current(inspector.kernel.now()).flows {
                 // In thousandths, because a slow topic has less than one message a second.
                 *values.entry(TopicId(flow.topic)).or_default() += (f64::from(flow.messages) * 1e3) as u64;
             }
         }
         TopicOrder::Lag => {
-            for (group, topic) in hosted.state.subscriptions() {
+            for (group, topic) in inspector.kernel.state.subscriptions() {
                 let greatest = values.entry(topic).or_default();
-                *greatest = stats::lag_messages(hosted, group, topic).max(*greatest);
+                *greatest = stats::lag_messages(&inspector.kernel, group, topic).max(*greatest);
             }
         }
     }
     let is_internal =
         |name: &str| name.starts_with(RETRY_TOPIC_PREFIX) || name.starts_with(DEAD_LETTER_TOPIC_PREFIX);
     let mut ranking = Ranking::new(&request.after, RANKED_MAX);
-    hosted.state.scan_topics("", |name, id, retained| {
+    inspector.kernel.state.scan_topics("", |name, id, retained| {
         if matches_search(name, &request.search) && !(request.hide_internal && is_internal(name)) {
             let known = || values.get(&id).copied().unwrap_or(0);
             ranking.push(name, if order == TopicOrder::Messages { retained() } else { known() });
@@ -97,10 +98,13 @@ pub fn topics(hosted: &HostedGroup, request: &RankTopics) -> Inspected {
     ranking.finish()
 }
 
-pub fn consumer_groups(hosted: &HostedGroup, request: &RankConsumerGroups) -> Result<Inspected, Ended> {
+pub(super) fn consumer_groups(
+    inspector: &Inspector,
+    request: &RankConsumerGroups,
+) -> Result<Inspected, Ended> {
     let mut ranking = Ranking::new(&request.after, RANKED_MAX);
-    rank_partition_groups(hosted, request, &mut ranking);
-    let (order, only) = match selected_topic(hosted, &request.topic) {
+    rank_partition_groups(inspector, request, &mut ranking);
+    let (order, only) = match selected_topic(&inspector.kernel, &request.topic) {
         Ok(only) => (request.order(), only),
         // The home group has the offsets of topics that it does not host.
         Err(_) if ranking.total > 0 => return Ok(ranking.finish()),
@@ -109,23 +113,27 @@ pub fn consumer_groups(hosted: &HostedGroup, request: &RankConsumerGroups) -> Re
     let by_lag = order == ConsumerGroupOrder::Lag;
     let mut lags: HashMap<ConsumerGroupId, u64> = HashMap::new();
     if by_lag || only.is_some() {
-        let selected =
-            hosted.state.subscriptions().filter(|(_, topic)| only.is_none_or(|only| only == *topic));
+        let selected = inspector
+            .kernel
+            .state
+            .subscriptions()
+            .filter(|(_, topic)| only.is_none_or(|only| only == *topic));
         for (group, topic) in selected {
             *lags.entry(group).or_default() +=
-                if by_lag { stats::lag_messages(hosted, group, topic) } else { 0 };
+                if by_lag { stats::lag_messages(&inspector.kernel, group, topic) } else { 0 };
         }
     }
     if order == ConsumerGroupOrder::DeadLetters {
-        let consumes =
-            |name: &str| hosted.state.consumer_group(name).is_some_and(|of| lags.contains_key(&of.id));
-        for (name, letters) in dead_letters(hosted) {
+        let consumes = |name: &str| {
+            inspector.kernel.state.consumer_group(name).is_some_and(|of| lags.contains_key(&of.id))
+        };
+        for (name, letters) in dead_letters(&inspector.kernel) {
             if matches_search(&name, &request.search) && (only.is_none() || consumes(&name)) {
                 ranking.push(&name, letters);
             }
         }
     } else {
-        hosted.state.scan_consumer_groups(|name, id| {
+        inspector.kernel.state.scan_consumer_groups(|name, id| {
             let lag = lags.get(&id).copied();
             if matches_search(name, &request.search) && (only.is_none() || lag.is_some()) {
                 ranking.push(name, lag.unwrap_or(0));
@@ -136,13 +144,13 @@ pub fn consumer_groups(hosted: &HostedGroup, request: &RankConsumerGroups) -> Re
 }
 
 /// They are ranked by their last sampled lag, and have no dead letters.
-fn rank_partition_groups(hosted: &HostedGroup, request: &RankConsumerGroups, ranking: &mut Ranking<'_>) {
+fn rank_partition_groups(inspector: &Inspector, request: &RankConsumerGroups, ranking: &mut Ranking<'_>) {
     let mut lags: HashMap<String, u64> = HashMap::new();
     match request.order() {
         ConsumerGroupOrder::DeadLetters => return,
         ConsumerGroupOrder::Name => {}
         ConsumerGroupOrder::Lag => {
-            for of in hosted.partition_group_lags() {
+            for of in inspector.kafka.partition_group_lags() {
                 if request.topic.is_empty() || of.topic == request.topic {
                     *lags.entry(of.consumer_group).or_default() += of.ready;
                 }
@@ -150,10 +158,10 @@ fn rank_partition_groups(hosted: &HostedGroup, request: &RankConsumerGroups, ran
         }
     }
     let names: Vec<String> = if request.topic.is_empty() {
-        let groups = hosted.state.partition_groups_after("", usize::MAX);
+        let groups = inspector.kernel.state.partition_groups_after("", usize::MAX);
         groups.into_iter().map(|(header, _)| header.name).collect()
     } else {
-        hosted.state.partition_groups_of(&request.topic)
+        inspector.kernel.state.partition_groups_of(&request.topic)
     };
     for name in names.iter().filter(|name| matches_search(name, &request.search)) {
         ranking.push(name, lags.get(name).copied().unwrap_or(0));
@@ -161,13 +169,13 @@ fn rank_partition_groups(hosted: &HostedGroup, request: &RankConsumerGroups, ran
 }
 
 /// The consumer groups that have dead letters to redrive, with their number. Dead letters outlive their group.
-pub fn dead_letters(hosted: &HostedGroup) -> impl Iterator<Item = (String, u64)> {
+pub(super) fn dead_letters(kernel: &Kernel) -> impl Iterator<Item = (String, u64)> {
     let mut names = Vec::new();
-    hosted.state.scan_topics(DEAD_LETTER_TOPIC_PREFIX, |topic, _, _| {
+    kernel.state.scan_topics(DEAD_LETTER_TOPIC_PREFIX, |topic, _, _| {
         names.extend(topic.strip_prefix(DEAD_LETTER_TOPIC_PREFIX).map(str::to_owned));
     });
     names.into_iter().filter_map(move |name| {
-        let letters = hosted.state.open_dead_letters(&name);
+        let letters = kernel.state.open_dead_letters(&name);
         (letters > 0).then_some((name, letters))
     })
 }

@@ -18,9 +18,9 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::pattern::Pattern;
-use crate::HostedGroup;
-use crate::message_query::holds_references;
-use crate::records::{origin_of, read_batch, read_record};
+use crate::kernel::Kernel;
+use crate::kernel::records::{origin_of, read_batch, read_record};
+use crate::messages::message_query::holds_references;
 
 /// A step ends after the record during which this time has passed.
 const STEP: Duration = Duration::from_millis(250);
@@ -30,21 +30,21 @@ const BODY_SHOWN_BYTES: usize = 512;
 const MATCHES_BYTES_MAX: usize = 1024 * 1024;
 const EXPIRED: &str = "it expired during the search";
 
-pub fn count(
-    hosted: &HostedGroup,
+pub(super) fn count(
+    kernel: &Kernel,
     request: &wire::ShowMessageCountRequest,
 ) -> Result<wire::MessageCount, Refused> {
-    let topic = hosted.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
-    let to_ms = if request.to_ms == 0 { hosted.now().get() + 1 } else { request.to_ms };
+    let topic = kernel.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
+    let to_ms = if request.to_ms == 0 { kernel.now().get() + 1 } else { request.to_ms };
     let ranges =
-        queues(hosted, &topic, 0).map(|queue| offsets(hosted, &topic, queue, request.from_ms..to_ms));
+        queues(kernel, &topic, 0).map(|queue| offsets(kernel, &topic, queue, request.from_ms..to_ms));
     Ok(wire::MessageCount { messages: ranges.map(|range| range.end - range.start).sum(), to_ms })
 }
 
-pub fn scan(hosted: &HostedGroup, request: &wire::ScanBodies) -> Result<wire::ScannedBodies, Refused> {
-    let topic = hosted.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
+pub(super) fn scan(kernel: &Kernel, request: &wire::ScanBodies) -> Result<wire::ScannedBodies, Refused> {
+    let topic = kernel.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
     let mut step = Step {
-        hosted,
+        kernel,
         topic: &topic,
         pattern: Pattern::new(&request.text, &request.field),
         ends: Instant::now() + STEP,
@@ -59,8 +59,8 @@ pub fn scan(hosted: &HostedGroup, request: &wire::ScanBodies) -> Result<wire::Sc
         queue: QueueId(request.queue),
         result: wire::ScannedBodies::default(),
     };
-    for queue in queues(hosted, &topic, request.queue) {
-        let Range { mut start, end } = offsets(hosted, &topic, queue, request.from_ms..request.to_ms);
+    for queue in queues(kernel, &topic, request.queue) {
+        let Range { mut start, end } = offsets(kernel, &topic, queue, request.from_ms..request.to_ms);
         if queue.get() == request.queue {
             start = request.offset.clamp(start, end);
         }
@@ -78,25 +78,25 @@ pub fn scan(hosted: &HostedGroup, request: &wire::ScanBodies) -> Result<wire::Sc
 
 /// The queues of a topic from `first` on, followed by those of its lite topics.
 pub(super) fn queues<'a>(
-    hosted: &'a HostedGroup,
+    kernel: &'a Kernel,
     topic: &'a TopicView,
     first: u32,
 ) -> impl Iterator<Item = QueueId> + 'a {
     let at_or_after = move |queue: u32| match queue < topic.settings.queues {
         true => Some(QueueId(queue)),
-        false => hosted.state.lite_topics(topic.id, QueueId(queue), 1).0.first().map(|lite| lite.queue),
+        false => kernel.state.lite_topics(topic.id, QueueId(queue), 1).0.first().map(|lite| lite.queue),
     };
     std::iter::successors(at_or_after(first), move |queue| at_or_after(queue.get().checked_add(1)?))
 }
 
-fn offsets(hosted: &HostedGroup, topic: &TopicView, queue: QueueId, stored_ms: Range<u64>) -> Range<u64> {
-    let at = |ms| hosted.state.offset_at(topic.id, queue, UnixMillis(ms)).map_or(0, |offset| offset.get());
+fn offsets(kernel: &Kernel, topic: &TopicView, queue: QueueId, stored_ms: Range<u64>) -> Range<u64> {
+    let at = |ms| kernel.state.offset_at(topic.id, queue, UnixMillis(ms)).map_or(0, |offset| offset.get());
     let start = at(stored_ms.start);
     start..at(stored_ms.end).max(start)
 }
 
 struct Step<'a> {
-    hosted: &'a HostedGroup,
+    kernel: &'a Kernel,
     topic: &'a TopicView,
     pattern: Pattern<'a>,
     ends: Instant,
@@ -119,12 +119,12 @@ impl Step<'_> {
     }
 
     fn place(&self, offset: u64) -> wire::Place {
-        wire::Place { group: self.hosted.name.to_string(), queue: self.queue.get(), offset }
+        wire::Place { group: self.kernel.name.to_string(), queue: self.queue.get(), offset }
     }
 
     /// Returns the offset at which the step is over, unless that is the end of `offsets`.
     fn read_queue(&mut self, offsets: Range<u64>) -> Option<u64> {
-        let (state, Range { start: mut at, end }) = (&self.hosted.state, offsets);
+        let (state, Range { start: mut at, end }) = (&self.kernel.state, offsets);
         let stable_end = state.queue_bounds(self.topic.id, self.queue)?.stable_end.clamp(at, end);
         while at < stable_end {
             let (spans, next) =
@@ -180,7 +180,7 @@ impl Step<'_> {
 
     fn open(&self, span: &Span) -> Result<OpenedBatch, String> {
         let record =
-            read_batch(self.hosted, span.physical, span.record_bytes).map_err(|error| error.message)?;
+            read_batch(self.kernel, span.physical, span.record_bytes).map_err(|error| error.message)?;
         record.ok_or(EXPIRED)?.open().map_err(|error| error.to_string())
     }
 
@@ -195,13 +195,13 @@ impl Step<'_> {
         if !self.pattern.matches(record.value.unwrap_or_default())? {
             return Ok(None);
         }
-        let group = self.hosted.state.group_of_place(self.hosted.id, batch.topic, batch.queue, offset);
+        let group = self.kernel.state.group_of_place(self.kernel.id, batch.topic, batch.queue, offset);
         Ok(batch.message(position, group, offset, entry.stored_at))
     }
 
     /// The message has its decompressed body.
     fn find_single(&self, entry: IndexEntry) -> Result<Option<StoredMessage>, String> {
-        let stored = read_record(self.hosted, entry).map_err(|error| error.message)?.ok_or(EXPIRED)?;
+        let stored = read_record(self.kernel, entry).map_err(|error| error.message)?.ok_or(EXPIRED)?;
         let body = content(&stored.body, stored.body_encoding).ok_or_else(|| {
             format!("the compressed body is damaged, or holds more than {CONTENT_BYTES_MAX} bytes")
         })?;
@@ -210,11 +210,11 @@ impl Step<'_> {
 
     fn push(&mut self, stored: StoredMessage, offset: u64, entry: IndexEntry) {
         let message = wire::QueriedMessage {
-            group: self.hosted.name.to_string(),
+            group: self.kernel.name.to_string(),
             topic: self.topic.name.clone(),
             queue: self.queue.get(),
             offset: Some(offset),
-            physical_offset: origin_of(self.hosted, entry).unwrap_or(entry.address()).get(),
+            physical_offset: origin_of(self.kernel, entry).unwrap_or(entry.address()).get(),
             stored_ms: Some(entry.stored_at.get()),
             born_ms: stored.born_at.get(),
             message_id: stored.id,
@@ -232,7 +232,7 @@ impl Step<'_> {
 
     fn unread(&mut self, offset: u64, count: u64, reason: &str) {
         if self.result.unread == 0 {
-            self.result.unread_reason = format!("{}:{}:{offset}: {reason}", self.hosted.name, self.queue);
+            self.result.unread_reason = format!("{}:{}:{offset}: {reason}", self.kernel.name, self.queue);
         }
         self.result.unread += count;
     }

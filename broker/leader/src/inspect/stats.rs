@@ -8,23 +8,27 @@ use ledgermq_proto::admin::inspected::Sample;
 use ledgermq_proto::admin::inspection::{ReadStats, Subscription};
 use ledgermq_state::{ConsumerGroupId, GroupMode, QueueLag, TopicId, TopicView};
 
-use super::history::rates_in;
-use crate::HostedGroup;
+use super::Inspector;
 use crate::coordinator::members;
-use crate::kafka::partition_groups::lag as partition_lag;
-use crate::kafka::partition_groups::losses as partition_losses;
+use crate::kafka::partition_groups::{lag as partition_lag, losses as partition_losses};
+use crate::kernel::Kernel;
+use crate::traffic::rates_in;
 
 /// Of one response. Beyond it the response is marked as truncated.
 const SUBSCRIPTIONS_MAX: usize = 50_000;
 /// Of one subscription; those with the greatest lag are listed.
 const QUEUES_MAX: usize = 1_000;
 
-pub fn read(hosted: &HostedGroup, request: &ReadStats) -> wire::Inspected {
-    let (state, current) = (&hosted.state, hosted.history.current(hosted.now()));
+pub(super) fn read(inspector: &Inspector, request: &ReadStats) -> wire::Inspected {
+    let (state, current) = (&inspector.kernel.state, inspector.history.current(inspector.kernel.now()));
     let topics: Vec<TopicView> = request.topics.iter().filter_map(|name| state.topic(name)).collect();
     let mut read = wire::Inspected {
-        topics: topics.iter().map(|topic| of_topic(hosted, topic, &current)).collect(),
-        consumer_groups: request.consumer_groups.iter().filter_map(|name| of_group(hosted, name)).collect(),
+        topics: topics.iter().map(|topic| of_topic(&inspector.kernel, topic, &current)).collect(),
+        consumer_groups: request
+            .consumer_groups
+            .iter()
+            .filter_map(|name| of_group(inspector, name))
+            .collect(),
         ..wire::Inspected::default()
     };
     let topic_ids: BTreeSet<TopicId> = topics.iter().map(|topic| topic.id).collect();
@@ -44,7 +48,7 @@ pub fn read(hosted: &HostedGroup, request: &ReadStats) -> wire::Inspected {
     }
     let named = request.subscriptions.iter();
     selected.extend(named.filter_map(|of| Some((of.consumer_group.clone(), state.topic(&of.topic)?.id))));
-    (read.partition_subscriptions, read.truncated) = partition_subscriptions(hosted, request);
+    (read.partition_subscriptions, read.truncated) = partition_subscriptions(inspector, request);
     read.truncated |= selected.len() > SUBSCRIPTIONS_MAX;
     let committed = request.subscriptions.iter().filter(|of| !of.committed.is_empty());
     let committed: BTreeMap<_, _> =
@@ -55,14 +59,21 @@ pub fn read(hosted: &HostedGroup, request: &ReadStats) -> wire::Inspected {
         let group =
             state.consumer_group(&consumer_group).filter(|_| committed.is_none()).map(|group| group.id);
         if let Some(committed) = committed {
-            read.findings.extend(partition_losses::overtaken(hosted, &consumer_group, &topic, committed));
+            read.findings.extend(partition_losses::overtaken(
+                &inspector.kafka,
+                &consumer_group,
+                &topic,
+                committed,
+            ));
         }
         let queues = match committed {
-            Some(committed) => partition_lag::queue_lags(hosted, topic.id, committed),
-            None => state.queue_lags(group, topic.id, hosted.now()),
+            Some(committed) => partition_lag::queue_lags(&inspector.kernel, topic.id, committed),
+            None => state.queue_lags(group, topic.id, inspector.kernel.now()),
         };
-        let queues: Vec<wire::QueueLag> =
-            queues.iter().map(|queue| of_queue(hosted, topic.id, queue, request.with_age)).collect();
+        let queues: Vec<wire::QueueLag> = queues
+            .iter()
+            .map(|queue| of_queue(&inspector.kernel, topic.id, queue, request.with_age))
+            .collect();
         let lags = || queues.iter().filter_map(|queue| queue.lag);
         let lag = wire::Lag {
             ready: lags().map(|lag| lag.ready).sum(),
@@ -86,61 +97,70 @@ pub fn read(hosted: &HostedGroup, request: &ReadStats) -> wire::Inspected {
 }
 
 /// The subscriptions of partition groups that the request selects, and whether there are more.
-fn partition_subscriptions(hosted: &HostedGroup, request: &ReadStats) -> (Vec<Subscription>, bool) {
+fn partition_subscriptions(inspector: &Inspector, request: &ReadStats) -> (Vec<Subscription>, bool) {
     let mut groups: BTreeSet<String> = request.consumer_groups.iter().cloned().collect();
     if groups.is_empty() {
-        groups.extend(request.topics.iter().flat_map(|topic| hosted.state.partition_groups_of(topic)));
+        groups.extend(
+            request.topics.iter().flat_map(|topic| inspector.kernel.state.partition_groups_of(topic)),
+        );
     }
-    partition_lag::subscriptions(hosted, &Vec::from_iter(groups), &request.topics, SUBSCRIPTIONS_MAX)
+    partition_lag::subscriptions(
+        &inspector.kafka,
+        &Vec::from_iter(groups),
+        &request.topics,
+        SUBSCRIPTIONS_MAX,
+    )
 }
 
 /// The first `max` subscriptions of all partition groups.
-pub fn all_partition_subscriptions(hosted: &HostedGroup, max: usize) -> Vec<Subscription> {
-    let groups = hosted.state.partition_groups_after("", max).into_iter().map(|(header, _)| header.name);
-    partition_lag::subscriptions(hosted, &Vec::from_iter(groups), &[], max).0
+pub(super) fn all_partition_subscriptions(inspector: &Inspector, max: usize) -> Vec<Subscription> {
+    let groups =
+        inspector.kernel.state.partition_groups_after("", max).into_iter().map(|(header, _)| header.name);
+    partition_lag::subscriptions(&inspector.kafka, &Vec::from_iter(groups), &[], max).0
 }
 
-pub fn partition_lags(hosted: &HostedGroup, topic: TopicId, of: &Subscription) -> Vec<QueueLag> {
-    partition_lag::queue_lags(hosted, topic, &of.committed)
+pub(super) fn partition_lags(kernel: &Kernel, topic: TopicId, of: &Subscription) -> Vec<QueueLag> {
+    partition_lag::queue_lags(kernel, topic, &of.committed)
 }
 
-pub fn lag_messages(hosted: &HostedGroup, group: ConsumerGroupId, topic: TopicId) -> u64 {
+pub(super) fn lag_messages(kernel: &Kernel, group: ConsumerGroupId, topic: TopicId) -> u64 {
     // The time only divides the lag into ready and in flight.
-    hosted.state.queue_lags(Some(group), topic, Default::default()).iter().map(QueueLag::messages).sum()
+    kernel.state.queue_lags(Some(group), topic, Default::default()).iter().map(QueueLag::messages).sum()
 }
 
 /// The age of the oldest message of the queue that is not consumed.
-pub fn age_ms(hosted: &HostedGroup, topic: TopicId, lag: &QueueLag) -> u64 {
+pub(super) fn age_ms(kernel: &Kernel, topic: TopicId, lag: &QueueLag) -> u64 {
     if lag.messages() == 0 {
         return 0;
     }
-    let oldest = hosted.state.range(topic, lag.queue, lag.first_open, 1);
-    oldest.first().map_or(0, |(_, entry)| hosted.now().saturating_ms_since(entry.stored_at))
+    let oldest = kernel.state.range(topic, lag.queue, lag.first_open, 1);
+    oldest.first().map_or(0, |(_, entry)| kernel.now().saturating_ms_since(entry.stored_at))
 }
 
-fn of_topic(hosted: &HostedGroup, topic: &TopicView, current: &Sample) -> wire::TopicStats {
+fn of_topic(kernel: &Kernel, topic: &TopicView, current: &Sample) -> wire::TopicStats {
     wire::TopicStats {
         name: topic.name.clone(),
         message_type: topic.settings.message_type.number().into(),
         queues: topic.read_queues(),
-        groups: vec![hosted.name.to_string()],
-        messages: hosted.state.retained_messages(topic.id),
+        groups: vec![kernel.name.to_string()],
+        messages: kernel.state.retained_messages(topic.id),
         rates: Some(rates_in(current, Some(topic.id), None).unwrap_or_default()),
         ..wire::TopicStats::default()
     }
 }
 
 /// `None` if the consumer group neither exists nor has left dead letters.
-fn of_group(hosted: &HostedGroup, name: &str) -> Option<wire::ConsumerGroupStats> {
-    let (group, dead_letters) = (hosted.state.consumer_group(name), hosted.state.open_dead_letters(name));
-    let partition_group = hosted.state.partition_group(name);
+fn of_group(inspector: &Inspector, name: &str) -> Option<wire::ConsumerGroupStats> {
+    let (group, dead_letters) =
+        (inspector.kernel.state.consumer_group(name), inspector.kernel.state.open_dead_letters(name));
+    let partition_group = inspector.kernel.state.partition_group(name);
     (group.is_some() || dead_letters > 0 || partition_group.is_some()).then(|| wire::ConsumerGroupStats {
         name: name.to_owned(),
         fifo: group.as_ref().is_some_and(|group| group.settings.fifo),
         by_offsets: group.as_ref().map_or(partition_group.is_some(), |group| {
-            hosted.state.group_mode(group.id) == GroupMode::Offsets
+            inspector.kernel.state.group_mode(group.id) == GroupMode::Offsets
         }),
-        members: members::count(hosted, name)
+        members: members::count(&inspector.coordinator, name)
             + partition_group.as_ref().map_or(0, |of| of.members.len() as u32),
         is_partition_group: partition_group.is_some(),
         dead_letters,
@@ -148,10 +168,10 @@ fn of_group(hosted: &HostedGroup, name: &str) -> Option<wire::ConsumerGroupStats
     })
 }
 
-fn of_queue(hosted: &HostedGroup, topic: TopicId, lag: &QueueLag, with_age: bool) -> wire::QueueLag {
-    let age_ms = if with_age { age_ms(hosted, topic, lag) } else { 0 };
+fn of_queue(kernel: &Kernel, topic: TopicId, lag: &QueueLag, with_age: bool) -> wire::QueueLag {
+    let age_ms = if with_age { age_ms(kernel, topic, lag) } else { 0 };
     wire::QueueLag {
-        group: hosted.name.to_string(),
+        group: kernel.name.to_string(),
         queue: lag.queue.get(),
         min_offset: lag.range.start,
         max_offset: lag.range.end,

@@ -16,9 +16,10 @@ use ledgermq_state::{IndexEntry, TopicView};
 use prost::Message as _;
 
 use super::search::queues;
-use crate::records::read_record;
-use crate::wanted::Wanted;
-use crate::{HostedGroup, message_query};
+use crate::consumers::wanted::Wanted;
+use crate::kernel::Kernel;
+use crate::kernel::records::read_record;
+use crate::messages::message_query;
 
 const MESSAGES_MAX: usize = 256;
 /// A page ends with the message that reaches this size.
@@ -27,19 +28,19 @@ const BYTES_MAX: usize = 512 * 1024;
 const QUEUES_MAX: usize = 16_384;
 const ENTRIES_PER_READ: u32 = 32;
 
-pub fn read(hosted: &HostedGroup, request: &wire::ReadTail) -> Result<wire::TailPart, Refused> {
-    let topic = hosted.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
+pub(super) fn read(kernel: &Kernel, request: &wire::ReadTail) -> Result<wire::TailPart, Refused> {
+    let topic = kernel.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
     let wanted = Wanted::of(&filter(request)?);
     let mut part = wire::TailPart::default();
-    let mut readers = open(hosted, &topic, request, &mut part)?;
+    let mut readers = open(kernel, &topic, request, &mut part)?;
     if request.after.is_some() {
-        merge(hosted, &topic, &wanted, &mut readers, &mut part)?;
+        merge(kernel, &topic, &wanted, &mut readers, &mut part)?;
         // The start may be in the future.
         part.messages.retain(|message| message.stored_ms >= request.from_ms);
     }
     part.has_more = readers.iter().any(|reader| reader.next < reader.end);
     part.next = Some(wire::TailCursor {
-        group: hosted.name.to_string(),
+        group: kernel.name.to_string(),
         created_ms: topic.created_at.get(),
         positions: readers
             .iter()
@@ -61,7 +62,7 @@ fn filter(request: &wire::ReadTail) -> Result<Filter, Refused> {
 
 /// Returns a reader for each selected queue, and counts the offsets that are gone.
 fn open(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     topic: &TopicView,
     request: &wire::ReadTail,
     part: &mut wire::TailPart,
@@ -73,21 +74,21 @@ fn open(
     }
     let known = after.iter().flat_map(|after| &after.positions).map(|at| (at.queue, at));
     let known: BTreeMap<u32, &Position> = known.collect();
-    let selected = queues(hosted, topic, request.queue.unwrap_or(0))
+    let selected = queues(kernel, topic, request.queue.unwrap_or(0))
         .take_while(|queue| request.queue.is_none_or(|only| only == queue.get()));
     let mut readers = Vec::new();
     for queue in selected {
         if readers.len() == QUEUES_MAX {
-            let (name, group) = (&topic.name, &hosted.name);
+            let (name, group) = (&topic.name, &kernel.name);
             let why = format!("topic {name} has more than {QUEUES_MAX} queues in {group}; follow one queue");
             return Err(Refused::new(Code::BadRequest, why));
         }
-        let Some(bounds) = hosted.state.queue_bounds(topic.id, queue) else { continue };
+        let Some(bounds) = kernel.state.queue_bounds(topic.id, queue) else { continue };
         let next = match (after, request.offset, request.from_ms) {
             (Some(_), _, _) => known.get(&queue.get()).map(|at| at.offset),
             (None, Some(offset), _) => Some(offset),
             (None, None, Some(ms)) => {
-                hosted.state.offset_at(topic.id, queue, UnixMillis(ms)).map(QueueOffset::get)
+                kernel.state.offset_at(topic.id, queue, UnixMillis(ms)).map(QueueOffset::get)
             }
             (None, None, None) => Some(bounds.stable_end),
         };
@@ -106,7 +107,7 @@ fn open(
 
 /// No offset moves past a message that cannot be read: the page ends before it, and the next page fails.
 fn merge(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     topic: &TopicView,
     wanted: &Wanted,
     readers: &mut [Reader],
@@ -114,7 +115,7 @@ fn merge(
 ) -> Result<(), Refused> {
     let heads = readers.iter_mut().enumerate();
     let mut heads: BinaryHeap<_> =
-        heads.filter_map(|(index, reader)| Some(Reverse((reader.peek(hosted, topic, 1)?, index)))).collect();
+        heads.filter_map(|(index, reader)| Some(Reverse((reader.peek(kernel, topic, 1)?, index)))).collect();
     let (mut examined, mut bytes) = (0, 0);
     while examined < MESSAGES_MAX
         && bytes < BYTES_MAX
@@ -122,28 +123,28 @@ fn merge(
     {
         let reader = &mut readers[index];
         let Some((offset, entry)) = reader.entries.pop_front() else { continue };
-        match read_record(hosted, entry) {
+        match read_record(kernel, entry) {
             Ok(Some(stored)) => {
                 let is_wanted = wanted.wants(&stored);
-                let message = message_query::shown(hosted, stored, topic, reader.queue, (offset, entry));
+                let message = message_query::shown(kernel, stored, topic, reader.queue, (offset, entry));
                 bytes += message.encoded_len();
                 part.messages.extend(is_wanted.then_some(message));
             }
             // It has moved in the log, and the next page finds it there.
             Ok(None)
-                if hosted.state.locate(topic.id, reader.queue, offset).is_some_and(|now| now != entry) =>
+                if kernel.state.locate(topic.id, reader.queue, offset).is_some_and(|now| now != entry) =>
             {
                 break;
             }
             Ok(None) => part.deleted += 1,
             Err(error) if examined == 0 => {
-                let why = format!("message {}:{}:{offset}: {}", hosted.name, reader.queue, error.message);
+                let why = format!("message {}:{}:{offset}: {}", kernel.name, reader.queue, error.message);
                 return Err(Refused::new(error.code, why));
             }
             Err(_) => break,
         }
         (examined, reader.next) = (examined + 1, offset.get() + 1);
-        heads.extend(reader.peek(hosted, topic, ENTRIES_PER_READ).map(|head| Reverse((head, index))));
+        heads.extend(reader.peek(kernel, topic, ENTRIES_PER_READ).map(|head| Reverse((head, index))));
     }
     Ok(())
 }
@@ -160,12 +161,12 @@ impl Reader {
     /// Returns the key by which the next message sorts. It reads up to `ahead` entries if none is left.
     fn peek(
         &mut self,
-        hosted: &HostedGroup,
+        kernel: &Kernel,
         topic: &TopicView,
         ahead: u32,
     ) -> Option<(UnixMillis, PhysicalOffset)> {
         if self.entries.is_empty() && self.next < self.end {
-            let read = hosted.state.read_queue(
+            let read = kernel.state.read_queue(
                 topic.id,
                 self.queue,
                 QueueOffset(self.next),
@@ -173,7 +174,7 @@ impl Reader {
                 ahead,
             );
             // If retention has overtaken the reader, the next page counts the deleted offsets.
-            if hosted.state.queue_bounds(topic.id, self.queue)?.start > self.next {
+            if kernel.state.queue_bounds(topic.id, self.queue)?.start > self.next {
                 return None;
             }
             if read.messages.is_empty() {

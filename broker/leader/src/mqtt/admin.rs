@@ -5,12 +5,16 @@ use ledgermq_common::names::excerpt;
 use ledgermq_common::subjects::{check_filter, check_subject, share_group};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
+use ledgermq_proto::forward::device_reply::Kind as Reply;
 use ledgermq_state::{
     Command, DeleteRetained, DeviceAnswer, DeviceSession, EndDeviceSession, Retained, TopicId,
 };
 
 use super::nodes::Notice;
-use super::{Ended, HostedGroup, Reply, bad_request, barrier, propose};
+use super::{Mqtt, bad_request, propose};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
 
 const PAGE_ITEMS_MAX: usize = 1_000;
 /// A page ends with the payload that reaches this size.
@@ -22,29 +26,29 @@ fn page_size(requested: u32) -> usize {
     if requested == 0 { PAGE_ITEMS_MAX } else { PAGE_ITEMS_MAX.min(requested as usize) }
 }
 
-pub async fn list_sessions(
-    hosted: &HostedGroup,
+pub(super) async fn list_sessions(
+    kernel: &Kernel,
     request: &wire::ListDeviceSessionsRequest,
 ) -> Result<Reply, Ended> {
-    barrier(hosted).await?;
-    let (max, stats) = (page_size(request.max), hosted.state.device_stats());
-    let found = hosted.state.device_sessions(&request.prefix, &request.after, max + 1);
+    barrier(kernel).await?;
+    let (max, stats) = (page_size(request.max), kernel.state.device_stats());
+    let found = kernel.state.device_sessions(&request.prefix, &request.after, max + 1);
     let next = found.get(max).and(found.get(max - 1)).map(|last| last.client_id.clone()).unwrap_or_default();
     let sessions = found.iter().take(max).map(|session| summary(session)).collect();
     let (total, connected) = (stats.sessions as u64, stats.connected as u64);
     Ok(Reply::Sessions(wire::DeviceSessionPage { sessions, next, total, connected }))
 }
 
-pub async fn show_session(hosted: &HostedGroup, client_id: &str) -> Result<Reply, Ended> {
-    barrier(hosted).await?;
-    let session = hosted.state.device_session(client_id).ok_or_else(|| no_session(client_id))?;
+pub(super) async fn show_session(kernel: &Kernel, client_id: &str) -> Result<Reply, Ended> {
+    barrier(kernel).await?;
+    let session = kernel.state.device_session(client_id).ok_or_else(|| no_session(client_id))?;
     let subscriptions = session.state.subscriptions.iter().map(|subscription| wire::DeviceSubscription {
         filter: subscription.filter.clone(),
         qos: subscription.options.qos.number().into(),
         consumer_group: share_group(&subscription.filter).unwrap_or_default(),
     });
     let cursor = |stream: &Stream| {
-        let ranges = stream.is_in_home.then(|| hosted.state.queue_ranges(TopicId(stream.topic_id))).flatten();
+        let ranges = stream.is_in_home.then(|| kernel.state.queue_ranges(TopicId(stream.topic_id))).flatten();
         Some(wire::DeviceCursor {
             offset: session.state.position(stream).filter(|_| session.expiry_s > 0)?,
             end: ranges.and_then(|ranges| Some(ranges.get(stream.queue as usize)?.end)),
@@ -53,7 +57,7 @@ pub async fn show_session(hosted: &HostedGroup, client_id: &str) -> Result<Reply
             queue: stream.queue,
         })
     };
-    let cursors = hosted.state.bindings().readable().filter_map(cursor).collect();
+    let cursors = kernel.state.bindings().readable().filter_map(cursor).collect();
     Ok(Reply::Session(wire::DeviceSession {
         subscriptions: subscriptions.collect(),
         cursors,
@@ -61,21 +65,21 @@ pub async fn show_session(hosted: &HostedGroup, client_id: &str) -> Result<Reply
     }))
 }
 
-pub async fn delete_session(hosted: &HostedGroup, client_id: &str) -> Result<Reply, Ended> {
-    barrier(hosted).await?;
-    let epoch = hosted.state.device_session(client_id).ok_or_else(|| no_session(client_id))?.epoch;
+pub(super) async fn delete_session(mqtt: &Mqtt, client_id: &str) -> Result<Reply, Ended> {
+    barrier(&mqtt.kernel).await?;
+    let epoch = mqtt.kernel.state.device_session(client_id).ok_or_else(|| no_session(client_id))?.epoch;
     let DeviceAnswer::Disconnected(ended) =
-        propose(hosted, Command::EndDeviceSession(EndDeviceSession { epoch })).await?
+        propose(&mqtt.kernel, Command::EndDeviceSession(EndDeviceSession { epoch })).await?
     else {
         let why =
             format!("the session of \"{}\" has just connected again or expired; retry", excerpt(client_id));
         return Err(Refused::new(Code::PreconditionFailed, why).into());
     };
     for session in &ended {
-        hosted.devices.nodes.notify(session.owner, epoch, Notice::Deleted);
+        mqtt.devices.nodes.notify(session.owner, epoch, Notice::Deleted);
     }
-    hosted.devices.add_orphans(ended);
-    hosted.devices.has_work.notify_one();
+    mqtt.devices.add_orphans(ended);
+    mqtt.devices.has_work.notify_one();
     Ok(Reply::Done(true))
 }
 
@@ -101,23 +105,23 @@ fn summary(session: &DeviceSession) -> wire::DeviceSession {
     }
 }
 
-pub async fn list_retained(
-    hosted: &HostedGroup,
+pub(super) async fn list_retained(
+    kernel: &Kernel,
     request: &wire::ListRetainedRequest,
 ) -> Result<Reply, Ended> {
     if !request.filter.is_empty() {
         check_filter(&request.filter).map_err(bad_request)?;
     }
-    barrier(hosted).await?;
-    let (values, next) = hosted.state.retained(&request.filter, &request.after, page_size(request.max));
-    let stats = hosted.state.device_stats();
+    barrier(kernel).await?;
+    let (values, next) = kernel.state.retained(&request.filter, &request.after, page_size(request.max));
+    let stats = kernel.state.device_stats();
     let (total, total_bytes) = (stats.retained as u64, stats.retained_bytes as u64);
     let mut page =
         wire::RetainedPage { messages: Vec::new(), next: next.unwrap_or_default(), total, total_bytes };
     let mut bytes = 0;
     for value in values {
         let message =
-            retained_message(hosted, &value, PAYLOAD_BYTES_MAX.min(request.payload_bytes_max as usize));
+            retained_message(kernel, &value, PAYLOAD_BYTES_MAX.min(request.payload_bytes_max as usize));
         bytes += message.payload.len();
         page.messages.push(message);
         if bytes >= PAGE_PAYLOAD_BYTES {
@@ -128,17 +132,13 @@ pub async fn list_retained(
     Ok(Reply::Retained(page))
 }
 
-fn retained_message(
-    hosted: &HostedGroup,
-    value: &Retained,
-    payload_bytes_max: usize,
-) -> wire::RetainedMessage {
+fn retained_message(kernel: &Kernel, value: &Retained, payload_bytes_max: usize) -> wire::RetainedMessage {
     let message = &value.message;
     let unpacked = value.is_gzip.then(|| ledgermq_edge::mqtt::decompressed(&message.payload)).flatten();
     let payload = unpacked.as_ref().unwrap_or(&message.payload);
     wire::RetainedMessage {
         subject: message.subject.clone(),
-        topic: hosted.state.topic_by_id(value.topic).map(|topic| topic.name).unwrap_or_default(),
+        topic: kernel.state.topic_by_id(value.topic).map(|topic| topic.name).unwrap_or_default(),
         qos: message.qos.number().into(),
         stored_ms: value.stored_at.get(),
         expires_ms: value.expires_at().map(|at| at.get()),
@@ -148,9 +148,9 @@ fn retained_message(
     }
 }
 
-pub async fn delete_retained(hosted: &HostedGroup, subject: &str) -> Result<Reply, Ended> {
+pub(super) async fn delete_retained(kernel: &Kernel, subject: &str) -> Result<Reply, Ended> {
     check_subject(subject).map_err(bad_request)?;
-    match propose(hosted, Command::DeleteRetained(DeleteRetained { subject: subject.to_owned() })).await? {
+    match propose(kernel, Command::DeleteRetained(DeleteRetained { subject: subject.to_owned() })).await? {
         DeviceAnswer::Changed(true) => Ok(Reply::Done(true)),
         _ => {
             Err(Refused::new(Code::NotFound, format!("\"{}\" has no retained message", excerpt(subject)))

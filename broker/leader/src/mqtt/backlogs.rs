@@ -12,43 +12,47 @@ use ledgermq_edge::Edge;
 use ledgermq_edge::request::records::{Seek, SeekTarget};
 use ledgermq_edge::request::{CallContext, Code, Refused};
 use ledgermq_proto::admin::removal_step::Part;
-use ledgermq_proto::forward::device_request as request;
+use ledgermq_proto::forward::device_reply::Kind as Reply;
+use ledgermq_proto::forward::device_request::{self as request, Kind as Request};
 use ledgermq_state::{Command, DeviceAnswer, DeviceSession, KeepForSessions, SettleStreams, TopicId};
 
 use super::upkeep::CALL_TIMEOUT;
-use super::{Ended, HostedGroup, Reply, Request, bad_request, barrier, bindings, keeps_backlogs, propose};
+use super::{Mqtt, bad_request, bindings, keeps_backlogs, propose};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
 
 const LOG_TARGET: &str = log_target!("mqtt::backlogs");
 
 /// Examined before other tasks get the thread.
 const SESSIONS_AT_ONCE: usize = 256;
 
-pub async fn keep(hosted: &HostedGroup, request: &request::KeepForSessions) -> Result<Reply, Ended> {
-    if keeps_backlogs(hosted) && hosted.state.retention_for_sessions() != request.seconds {
-        propose(hosted, Command::KeepForSessions(KeepForSessions { seconds: request.seconds.clone() }))
+pub(super) async fn keep(kernel: &Kernel, request: &request::KeepForSessions) -> Result<Reply, Ended> {
+    if keeps_backlogs(kernel) && kernel.state.retention_for_sessions() != request.seconds {
+        propose(kernel, Command::KeepForSessions(KeepForSessions { seconds: request.seconds.clone() }))
             .await?;
     }
     Ok(Reply::Done(true))
 }
 
-pub async fn shares_finished(
-    hosted: &HostedGroup,
+pub(super) async fn shares_finished(
+    kernel: &Kernel,
     request: &request::SharesFinished,
 ) -> Result<Reply, Ended> {
-    barrier(hosted).await?;
+    barrier(kernel).await?;
     let has_finished = |name: &String| {
-        hosted.state.has_share_finished(name, TopicId(request.topic_id), request.queue, request.end)
+        kernel.state.has_share_finished(name, TopicId(request.topic_id), request.queue, request.end)
     };
     Ok(Reply::Done(request.consumer_groups.iter().all(has_finished)))
 }
 
-pub async fn announce_retention(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
-    if !keeps_backlogs(hosted) {
+pub(super) async fn announce_retention(kernel: &Kernel, edge: &Edge) -> Result<(), Ended> {
+    if !keeps_backlogs(kernel) {
         return Ok(());
     }
     // A replaced leader may not know all sessions.
-    barrier(hosted).await?;
-    let keep = request::KeepForSessions { seconds: hosted.state.retention_wanted_by_sessions() };
+    barrier(kernel).await?;
+    let keep = request::KeepForSessions { seconds: kernel.state.retention_wanted_by_sessions() };
     let context = CallContext::internal(CALL_TIMEOUT);
     let cluster = edge.router().cluster(&context).await.map_err(Refused::from)?;
     let calls = cluster
@@ -64,13 +68,13 @@ pub async fn announce_retention(hosted: &HostedGroup, edge: &Edge) -> Result<(),
 
 /// Cuts the streams of a broker group that was recovered or restored after its leader epoch `seen`. Cursors from the
 /// lost entries would skip the messages that have their offsets now. Doing it twice only repeats messages.
-pub async fn follow_history(
-    hosted: &HostedGroup,
+pub(crate) async fn follow_history(
+    mqtt: &Mqtt,
     edge: &Edge,
     group: &GroupName,
     seen: u32,
 ) -> Result<(), Ended> {
-    let (known, mut command) = (hosted.state.bindings(), SettleStreams::default());
+    let (known, mut command) = (mqtt.kernel.state.bindings(), SettleStreams::default());
     let (mut ids, mut seeks) = (Vec::new(), Vec::new());
     for stream in known.readable().filter(|stream| stream.group == group.as_str()) {
         let topic = TopicName::parse(&stream.topic).map_err(bad_request)?;
@@ -85,38 +89,41 @@ pub async fn follow_history(
         ids.into_iter().zip(found).filter_map(|(id, found)| Some((id, found.ok()?.history_end()?.get()))),
     );
     if !command.cuts.is_empty() {
-        if propose(hosted, Command::SettleStreams(command)).await? == DeviceAnswer::Full {
-            tracing::error!(target: LOG_TARGET, %group, "too many closed streams: device sessions may skip new messages of this recovered broker group");
+        if propose(&mqtt.kernel, Command::SettleStreams(command)).await? == DeviceAnswer::Full {
+            tracing::error!(
+                target: LOG_TARGET, %group,
+                "too many closed streams: device sessions may skip new messages of this recovered broker group"
+            );
         }
-        bindings::changed(hosted);
+        bindings::changed(mqtt);
     }
     Ok(())
 }
 
 /// Learns the ends that are unknown. With `sweeps` it also looks for finished streams, which reads all sessions.
-pub async fn settle_closed(hosted: &HostedGroup, edge: &Edge, sweeps: bool) -> Result<(), Ended> {
-    let (known, mut command) = (hosted.state.bindings(), SettleStreams::default());
+pub(super) async fn settle_closed(mqtt: &Mqtt, edge: &Edge, sweeps: bool) -> Result<(), Ended> {
+    let (known, mut command) = (mqtt.kernel.state.bindings(), SettleStreams::default());
     let is_due = |closed: &&ClosedStream| sweeps || closed.end == ClosedStream::END_UNKNOWN;
     let due: Vec<&ClosedStream> = known.closed.iter().filter(is_due).collect();
     let mut outcome = Ok(());
     let mut failed = BTreeSet::new();
     for closed in due {
         if !failed.contains(&closed.stream.group)
-            && let Err(refused) = settle(hosted, edge, closed, &mut command).await
+            && let Err(refused) = settle(&mqtt.kernel, edge, closed, &mut command).await
         {
             failed.insert(&closed.stream.group);
             outcome = Err(refused.into());
         }
     }
     if command != SettleStreams::default() {
-        propose(hosted, Command::SettleStreams(command)).await?;
-        bindings::changed(hosted);
+        propose(&mqtt.kernel, Command::SettleStreams(command)).await?;
+        bindings::changed(mqtt);
     }
     outcome
 }
 
 async fn settle(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     edge: &Edge,
     closed: &ClosedStream,
     command: &mut SettleStreams,
@@ -138,7 +145,7 @@ async fn settle(
             command.ends.insert(stream.id, page.end);
         }
     } else if let Some(consumer_groups) =
-        remaining_shares(hosted, &[vec![closed.clone()]]).await.pop().flatten()
+        remaining_shares(kernel, &[vec![closed.clone()]]).await.pop().flatten()
     {
         let shares =
             Request::SharesFinished(request::SharesFinished { consumer_groups, topic_id, queue, end: *end });
@@ -152,8 +159,8 @@ async fn settle(
 }
 
 /// As [`remaining_shares`], for the queues of each topic in one broker group up to their ends.
-pub async fn readers_of(hosted: &HostedGroup, group: &str, parts: &[Part]) -> Vec<Option<Vec<String>>> {
-    let known = hosted.state.bindings();
+pub(crate) async fn readers_of(kernel: &Kernel, group: &str, parts: &[Part]) -> Vec<Option<Vec<String>>> {
+    let known = kernel.state.bindings();
     let streams_of = |Part { topic, ends }: &Part| {
         let mut streams = Vec::from_iter(known.closed.iter().filter(|of| of.stream.topic == *topic).cloned());
         if let Some(binding) = known.topics.get(topic) {
@@ -168,17 +175,17 @@ pub async fn readers_of(hosted: &HostedGroup, group: &str, parts: &[Part]) -> Ve
         streams
     };
     let sets = Vec::from_iter(parts.iter().map(streams_of));
-    remaining_shares(hosted, &sets).await
+    remaining_shares(kernel, &sets).await
 }
 
 /// For each set of streams, the consumer groups of the shares that read it; `None` while a session is behind in it.
 /// One pass over the sessions answers for all sets.
-async fn remaining_shares(hosted: &HostedGroup, sets: &[Vec<ClosedStream>]) -> Vec<Option<Vec<String>>> {
+async fn remaining_shares(kernel: &Kernel, sets: &[Vec<ClosedStream>]) -> Vec<Option<Vec<String>>> {
     let mut found = vec![Some(BTreeSet::new()); sets.len()];
     let mut open = Vec::from_iter(sets.iter().zip(&mut found).filter(|(streams, _)| !streams.is_empty()));
     let mut after = String::new();
     while !open.is_empty() {
-        let sessions = hosted.state.device_sessions("", &after, SESSIONS_AT_ONCE);
+        let sessions = kernel.state.device_sessions("", &after, SESSIONS_AT_ONCE);
         let Some(last) = sessions.last() else { break };
         after.clone_from(&last.client_id);
         for (streams, shares) in &mut open {

@@ -7,17 +7,20 @@ use ledgermq_common::subjects::{DEFAULT_TOPIC, check_subject};
 use ledgermq_common::{ConsumerGroupName, TopicName, features};
 use ledgermq_edge::mqtt::{below_level, wire};
 use ledgermq_edge::request::{Code, Refused};
-use ledgermq_proto::forward::device_reply::Queues;
+use ledgermq_proto::forward::device_reply::{Kind as Reply, Queues};
 use ledgermq_proto::forward::device_request::{Bind, Share};
 use ledgermq_state::{BindTopic, CloseShare, Command, DeviceAnswer, MessageType, OpenShare, UnbindTopic};
 
-use super::{Ended, HostedGroup, Reply, bad_request, barrier, propose, wrong_answer};
+use super::{Mqtt, bad_request, propose, wrong_answer};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
 
-pub fn all(hosted: &HostedGroup) -> Reply {
-    Reply::Bindings(wire::write_bindings(&hosted.state.bindings()))
+pub(super) fn all(kernel: &Kernel) -> Reply {
+    Reply::Bindings(wire::write_bindings(&kernel.state.bindings()))
 }
 
-pub async fn bind(hosted: &HostedGroup, request: &Bind) -> Result<Reply, Ended> {
+pub(super) async fn bind(mqtt: &Mqtt, request: &Bind) -> Result<Reply, Ended> {
     let topic = &request.topic;
     TopicName::parse(topic).map_err(bad_request)?;
     if check_subject(topic).is_err() || topic.contains('/') || topic.starts_with(['$', '%']) {
@@ -25,26 +28,26 @@ pub async fn bind(hosted: &HostedGroup, request: &Bind) -> Result<Reply, Ended> 
         return Err(bad_request(format!("topic \"{}\" {why}", excerpt(topic))).into());
     }
     let parts = request.parts.iter().cloned().map(wire::read_queues).collect();
-    let home = hosted.name.to_string();
-    let _placing = hosted.devices.placing.write().await;
-    set_streams(hosted, BindTopic { topic: topic.clone(), home, parts, is_refresh: false }).await?;
-    Ok(all(hosted))
+    let home = mqtt.kernel.name.to_string();
+    let _placing = mqtt.devices.placing.write().await;
+    set_streams(mqtt, BindTopic { topic: topic.clone(), home, parts, is_refresh: false }).await?;
+    Ok(all(&mqtt.kernel))
 }
 
-pub async fn set_streams(hosted: &HostedGroup, command: BindTopic) -> Result<(), Ended> {
+pub(super) async fn set_streams(mqtt: &Mqtt, command: BindTopic) -> Result<(), Ended> {
     let (topic, queues) =
         (command.topic.clone(), command.parts.iter().map(|part| part.ends.len()).sum::<usize>());
     let answer = if queues > STREAMS_MAX {
         DeviceAnswer::Full
     } else {
-        propose(hosted, Command::BindTopic(command)).await?
+        propose(&mqtt.kernel, Command::BindTopic(command)).await?
     };
     match answer {
         DeviceAnswer::Changed(_) => {
-            changed(hosted);
+            changed(mqtt);
             Ok(())
         }
-        DeviceAnswer::Full if hosted.state.bindings().closed.len() >= CLOSED_STREAMS_MAX => {
+        DeviceAnswer::Full if mqtt.kernel.state.bindings().closed.len() >= CLOSED_STREAMS_MAX => {
             Err(too_many_closed(&topic))
         }
         DeviceAnswer::Full => {
@@ -59,19 +62,19 @@ pub async fn set_streams(hosted: &HostedGroup, command: BindTopic) -> Result<(),
 }
 
 /// It also succeeds for a topic that is not bound, which is what a retry finds.
-pub async fn unbind(hosted: &HostedGroup, topic: &str) -> Result<Reply, Ended> {
+pub(super) async fn unbind(mqtt: &Mqtt, topic: &str) -> Result<Reply, Ended> {
     TopicName::parse(topic).map_err(bad_request)?;
     if topic == DEFAULT_TOPIC {
         return Err(bad_request(format!("topic {topic} is the default topic, and cannot be unbound")).into());
     }
-    let _placing = hosted.devices.placing.write().await;
-    if propose(hosted, Command::UnbindTopic(UnbindTopic { topic: topic.to_owned() })).await?
+    let _placing = mqtt.devices.placing.write().await;
+    if propose(&mqtt.kernel, Command::UnbindTopic(UnbindTopic { topic: topic.to_owned() })).await?
         == DeviceAnswer::Full
     {
         return Err(too_many_closed(topic));
     }
-    changed(hosted);
-    Ok(all(hosted))
+    changed(mqtt);
+    Ok(all(&mqtt.kernel))
 }
 
 fn too_many_closed(topic: &str) -> Ended {
@@ -82,15 +85,15 @@ fn too_many_closed(topic: &str) -> Ended {
     Refused::new(Code::PreconditionFailed, why).into()
 }
 
-pub fn changed(hosted: &HostedGroup) {
-    hosted.devices.nodes.wake_all();
-    hosted.devices.has_work.notify_one();
+pub(super) fn changed(mqtt: &Mqtt) {
+    mqtt.devices.nodes.wake_all();
+    mqtt.devices.has_work.notify_one();
 }
 
-pub async fn describe(hosted: &HostedGroup, names: &[String]) -> Result<Reply, Ended> {
-    barrier(hosted).await?;
+pub(super) async fn describe(kernel: &Kernel, names: &[String]) -> Result<Reply, Ended> {
+    barrier(kernel).await?;
     let describe = |name: &String| {
-        let topic = hosted.state.topic(name)?;
+        let topic = kernel.state.topic(name)?;
         let publish_queues = match topic.settings.message_type {
             MessageType::Normal => topic.write_queues(),
             MessageType::Delay | MessageType::Transaction => 0,
@@ -98,40 +101,40 @@ pub async fn describe(hosted: &HostedGroup, names: &[String]) -> Result<Reply, E
             MessageType::Fifo | MessageType::Lite | MessageType::Priority => return None,
         };
         Some(wire::write_queues(TopicQueues {
-            ends: hosted.state.stable_ranges(topic.id)?.into_iter().map(|range| range.end).collect(),
+            ends: kernel.state.stable_ranges(topic.id)?.into_iter().map(|range| range.end).collect(),
             topic: topic.name,
-            group: hosted.name.to_string(),
+            group: kernel.name.to_string(),
             topic_id: topic.id.get(),
             publish_queues,
         }))
     };
     let topics: Vec<_> = names.iter().filter_map(describe).collect();
-    if !topics.is_empty() && hosted.state.feature_level() < features::DEVICE_SESSIONS {
-        return Err(below_level(&hosted.name).into());
+    if !topics.is_empty() && kernel.state.feature_level() < features::DEVICE_SESSIONS {
+        return Err(below_level(&kernel.name).into());
     }
     Ok(Reply::Queues(Queues { topics }))
 }
 
-pub async fn open_share(hosted: &HostedGroup, share: &Share) -> Result<Reply, Ended> {
+pub(super) async fn open_share(kernel: &Kernel, share: &Share) -> Result<Reply, Ended> {
     let Share { consumer_group, number, topics, is_probe } = share.clone();
     ConsumerGroupName::parse(&consumer_group).map_err(bad_request)?;
     topics.iter().try_for_each(|topic| TopicName::parse(topic).map(drop)).map_err(bad_request)?;
     if is_probe {
-        barrier(hosted).await?;
+        barrier(kernel).await?;
     }
-    let is_new = hosted.state.share_of(&consumer_group).is_none_or(|opened| opened < number);
+    let is_new = kernel.state.share_of(&consumer_group).is_none_or(|opened| opened < number);
     if is_probe {
         return Ok(Reply::Done(is_new));
     }
     if is_new {
-        propose(hosted, Command::OpenShare(OpenShare { consumer_group, number, topics })).await?;
+        propose(kernel, Command::OpenShare(OpenShare { consumer_group, number, topics })).await?;
     }
     Ok(Reply::Done(true))
 }
 
-pub async fn close_share(hosted: &HostedGroup, share: &Share) -> Result<Reply, Ended> {
+pub(super) async fn close_share(kernel: &Kernel, share: &Share) -> Result<Reply, Ended> {
     let (consumer_group, number) = (share.consumer_group.clone(), share.number);
     ConsumerGroupName::parse(&consumer_group).map_err(bad_request)?;
-    propose(hosted, Command::CloseShare(CloseShare { consumer_group, number })).await?;
+    propose(kernel, Command::CloseShare(CloseShare { consumer_group, number })).await?;
     Ok(Reply::Done(true))
 }

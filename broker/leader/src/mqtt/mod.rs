@@ -13,14 +13,14 @@
 //! | `upkeep` | nobody's: lost nodes, wills, expiry, unused shares, grown topics |
 
 mod admin;
-mod backlogs;
+pub(crate) mod backlogs;
 mod bindings;
-mod indexing;
+pub(crate) mod indexing;
 mod nodes;
 mod publish;
 mod sessions;
 mod streams;
-mod upkeep;
+pub(crate) mod upkeep;
 
 use std::sync::Arc;
 
@@ -35,20 +35,35 @@ use ledgermq_state::{Answer, Command, DeviceAnswer, DeviceSession};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
-pub use self::backlogs::{follow_history, readers_of};
 use self::indexing::SubjectIndexes;
-pub use self::indexing::index_subjects;
 use self::nodes::Nodes;
-pub use self::upkeep::keep_device_sessions;
-use super::hosted_group::{Ended, HostedGroup, unexpected};
-use super::offsets::barrier;
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::leadership::barrier;
+use crate::traffic::History;
 
 /// Beyond this, the leases of a lost connection are left to expire.
 const ORPHANS_MAX: usize = 100_000;
 
+pub(crate) struct Mqtt {
+    kernel: Arc<Kernel>,
+    history: Arc<History>,
+    devices: Devices,
+}
+
+impl Mqtt {
+    pub(crate) fn new(kernel: &Arc<Kernel>, history: &Arc<History>) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            history: Arc::clone(history),
+            devices: Devices::default(),
+        })
+    }
+}
+
 /// What a leader keeps in memory.
 #[derive(Default)]
-pub(super) struct Devices {
+struct Devices {
     nodes: Nodes,
     indexes: SubjectIndexes,
     /// Shared from choosing the topic of a message until it is stored, and exclusive for a bind or an unbind. A
@@ -70,8 +85,8 @@ impl Devices {
     }
 }
 
-pub async fn execute(
-    hosted: &Arc<HostedGroup>,
+pub(crate) async fn execute(
+    mqtt: &Arc<Mqtt>,
     guard: &Guard,
     context: &CallContext,
     request: &DeviceRequest,
@@ -81,43 +96,43 @@ pub async fn execute(
     };
     let request = request.kind.as_ref().ok_or_else(unknown)?;
     // A broker group below the level has nothing to do with devices until one of its topics is bound.
-    if hosted.state.feature_level() < features::DEVICE_SESSIONS
+    if mqtt.kernel.state.feature_level() < features::DEVICE_SESSIONS
         && !matches!(request, Request::DescribeQueues(_))
     {
-        return Err(below_level(&hosted.name).into());
+        return Err(below_level(&mqtt.kernel.name).into());
     }
     // Connect is boxed, so that a publish does not allocate its room.
     let reply = match request {
-        Request::Publish(publish) => return publish::publish(hosted, guard, context, publish).await,
-        Request::Connect(connect) => Box::pin(sessions::connect(hosted, guard, context, connect)).await,
-        Request::Subscribe(subscribe) => sessions::subscribe(hosted, guard, context, subscribe).await,
-        Request::Unsubscribe(unsubscribe) => sessions::unsubscribe(hosted, unsubscribe).await,
-        Request::Report(report) => sessions::report(hosted, report).await,
-        Request::Disconnect(disconnect) => sessions::disconnect(hosted, disconnect).await,
-        Request::Watch(watch) => nodes::watch(hosted, watch).await,
-        Request::Read(read) => streams::read(hosted, read).await,
-        Request::ReadRetained(read) => streams::retained(hosted, read).await,
+        Request::Publish(publish) => return publish::publish(mqtt, guard, context, publish).await,
+        Request::Connect(connect) => Box::pin(sessions::connect(mqtt, guard, context, connect)).await,
+        Request::Subscribe(subscribe) => sessions::subscribe(&mqtt.kernel, guard, context, subscribe).await,
+        Request::Unsubscribe(unsubscribe) => sessions::unsubscribe(&mqtt.kernel, unsubscribe).await,
+        Request::Report(report) => sessions::report(&mqtt.kernel, report).await,
+        Request::Disconnect(disconnect) => sessions::disconnect(mqtt, disconnect).await,
+        Request::Watch(watch) => nodes::watch(mqtt, watch).await,
+        Request::Read(read) => streams::read(mqtt, read).await,
+        Request::ReadRetained(read) => streams::retained(&mqtt.kernel, read).await,
         Request::ReadBindings(_) => {
-            barrier(hosted).await.map(|()| bindings::all(hosted)).map_err(Ended::from)
+            barrier(&mqtt.kernel).await.map(|()| bindings::all(&mqtt.kernel)).map_err(Ended::from)
         }
-        Request::Bind(bind) => bindings::bind(hosted, bind).await,
-        Request::Unbind(topic) => bindings::unbind(hosted, topic).await,
-        Request::DescribeQueues(describe) => bindings::describe(hosted, &describe.topics).await,
-        Request::OpenShare(share) => bindings::open_share(hosted, share).await,
-        Request::CloseShare(share) => bindings::close_share(hosted, share).await,
-        Request::KeepForSessions(keep) => backlogs::keep(hosted, keep).await,
-        Request::SharesFinished(shares) => backlogs::shares_finished(hosted, shares).await,
-        Request::ListSessions(list) => admin::list_sessions(hosted, list).await,
-        Request::ShowSession(client_id) => admin::show_session(hosted, client_id).await,
-        Request::DeleteSession(client_id) => admin::delete_session(hosted, client_id).await,
-        Request::ListRetained(list) => admin::list_retained(hosted, list).await,
-        Request::DeleteRetained(subject) => admin::delete_retained(hosted, subject).await,
+        Request::Bind(bind) => bindings::bind(mqtt, bind).await,
+        Request::Unbind(topic) => bindings::unbind(mqtt, topic).await,
+        Request::DescribeQueues(describe) => bindings::describe(&mqtt.kernel, &describe.topics).await,
+        Request::OpenShare(share) => bindings::open_share(&mqtt.kernel, share).await,
+        Request::CloseShare(share) => bindings::close_share(&mqtt.kernel, share).await,
+        Request::KeepForSessions(keep) => backlogs::keep(&mqtt.kernel, keep).await,
+        Request::SharesFinished(shares) => backlogs::shares_finished(&mqtt.kernel, shares).await,
+        Request::ListSessions(list) => admin::list_sessions(&mqtt.kernel, list).await,
+        Request::ShowSession(client_id) => admin::show_session(&mqtt.kernel, client_id).await,
+        Request::DeleteSession(client_id) => admin::delete_session(mqtt, client_id).await,
+        Request::ListRetained(list) => admin::list_retained(&mqtt.kernel, list).await,
+        Request::DeleteRetained(subject) => admin::delete_retained(&mqtt.kernel, subject).await,
     };
     reply.map(response)
 }
 
 /// The label of the request in the metrics.
-pub fn name_of(request: &DeviceRequest) -> &'static str {
+pub(crate) fn name_of(request: &DeviceRequest) -> &'static str {
     match request.kind {
         Some(Request::Connect(_)) => "device_connect",
         Some(Request::Publish(_)) => "device_publish",
@@ -131,20 +146,20 @@ pub fn name_of(request: &DeviceRequest) -> &'static str {
 }
 
 /// Whether commands may have the fields that [`features::DEVICE_BACKLOGS`] added.
-fn keeps_backlogs(hosted: &HostedGroup) -> bool {
-    hosted.state.feature_level() >= features::DEVICE_BACKLOGS
+fn keeps_backlogs(kernel: &Kernel) -> bool {
+    kernel.state.feature_level() >= features::DEVICE_BACKLOGS
 }
 
 fn response(reply: Reply) -> GroupResponse {
     GroupResponse::Device(DeviceReply { kind: Some(reply) })
 }
 
-async fn propose(hosted: &HostedGroup, command: Command) -> Result<DeviceAnswer, Ended> {
-    propose_encoded(hosted, command.encode(hosted.now())).await
+async fn propose(kernel: &Kernel, command: Command) -> Result<DeviceAnswer, Ended> {
+    propose_encoded(kernel, command.encode(kernel.now())).await
 }
 
-async fn propose_encoded(hosted: &HostedGroup, command: bytes::Bytes) -> Result<DeviceAnswer, Ended> {
-    device_answer(hosted.propose(command).await?)
+async fn propose_encoded(kernel: &Kernel, command: bytes::Bytes) -> Result<DeviceAnswer, Ended> {
+    device_answer(kernel.propose(command).await?)
 }
 
 fn device_answer(answer: Answer) -> Result<DeviceAnswer, Ended> {

@@ -15,7 +15,7 @@ use ledgermq_common::Term;
 use ledgermq_common::devices::Owner;
 use ledgermq_common::limits::LONG_POLLING_MS_MAX;
 use ledgermq_edge::mqtt::wire;
-use ledgermq_proto::forward::device_reply::Watched;
+use ledgermq_proto::forward::device_reply::{Kind as Reply, Watched};
 use ledgermq_proto::forward::device_request::{Audit, Watch};
 use ledgermq_state::DeviceSession;
 use parking_lot::Mutex;
@@ -24,8 +24,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::upkeep::SESSIONS_PER_ENTRY_MAX;
-use super::{Ended, HostedGroup, Reply, barrier, sessions};
-use crate::long_poll::LongPoll;
+use super::{Mqtt, sessions};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
+use crate::kernel::long_poll::LongPoll;
 
 /// A node closes its connections after 10 s without a response.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -34,13 +37,13 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 const NOTICES_MAX: usize = 100_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Notice {
+pub(super) enum Notice {
     TakenOver,
     Deleted,
 }
 
 #[derive(Default)]
-pub struct Nodes {
+pub(super) struct Nodes {
     known: Mutex<Known>,
     /// By the epoch of the old connection: cancelled when it has ended.
     handovers: Mutex<HashMap<u64, CancellationToken>>,
@@ -58,8 +61,8 @@ struct Node {
     run: u64,
     /// A delayed request of the run before must not count as another restart.
     former_run: Option<u64>,
-    former_heard: Option<Instant>,
-    heard: Instant,
+    former_last_seen: Option<Instant>,
+    last_seen: Instant,
     /// Its last poll was withdrawn, which happens when its process or its link ends, or it has ignored a notice.
     is_gone: bool,
     notices: Vec<(u64, Notice)>,
@@ -81,23 +84,23 @@ impl Known {
 
 impl Nodes {
     /// Notes a sign of life, and returns the wake-up for the owner's poll.
-    pub fn heard(&self, term: Term, owner: Owner) -> watch::Receiver<()> {
+    pub fn record_heartbeat(&self, term: Term, owner: Owner) -> watch::Receiver<()> {
         let mut known = self.known.lock();
         let node = known.in_term(term).nodes.entry(owner.node).or_insert_with(|| Node {
             run: owner.run,
             former_run: None,
-            former_heard: None,
-            heard: Instant::now(),
+            former_last_seen: None,
+            last_seen: Instant::now(),
             is_gone: false,
             notices: Vec::new(),
             wake: watch::Sender::new(()),
         });
         if node.run != owner.run && node.former_run != Some(owner.run) {
             (node.former_run, node.run, node.notices) = (Some(node.run), owner.run, Vec::new());
-            node.former_heard = Some(node.heard);
+            node.former_last_seen = Some(node.last_seen);
         }
         if node.run == owner.run {
-            (node.heard, node.is_gone) = (Instant::now(), false);
+            (node.last_seen, node.is_gone) = (Instant::now(), false);
         }
         node.wake.subscribe()
     }
@@ -106,7 +109,7 @@ impl Nodes {
         let mut known = self.known.lock();
         let known = known.in_term(term);
         match known.nodes.get(&owner.node) {
-            Some(node) => node.run != owner.run || node.heard.elapsed() >= SILENCE_MAX,
+            Some(node) => node.run != owner.run || node.last_seen.elapsed() >= SILENCE_MAX,
             None => known.since.is_some_and(|since| since.elapsed() >= SILENCE_MAX),
         }
     }
@@ -114,11 +117,10 @@ impl Nodes {
     /// The time since an owner was last heard, or else since the election.
     pub fn silence_of(&self, owner: Owner) -> Duration {
         let known = self.known.lock();
-        let heard = known
-            .nodes
-            .get(&owner.node)
-            .and_then(|node| if node.run == owner.run { Some(node.heard) } else { node.former_heard });
-        heard.or(known.since).map_or(Duration::ZERO, |at| at.elapsed())
+        let last_seen = known.nodes.get(&owner.node).and_then(|node| {
+            if node.run == owner.run { Some(node.last_seen) } else { node.former_last_seen }
+        });
+        last_seen.or(known.since).map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Tells a node to close a connection. Returns whether the node is likely to hear that now.
@@ -138,13 +140,13 @@ impl Nodes {
     }
 
     /// Asks the owner of a connection to end it, and waits a moment for that.
-    pub async fn hand_over(&self, hosted: &HostedGroup, old: &DeviceSession) {
+    pub async fn hand_over(&self, kernel: &Kernel, old: &DeviceSession) {
         let ended = self.handovers.lock().entry(old.epoch).or_default().clone();
         let _forget = Handover { nodes: self, epoch: old.epoch };
         let asked = Instant::now();
         let is_heard = self.notify(old.owner, old.epoch, Notice::TakenOver);
         if is_heard
-            && hosted.state.device_connection(old.epoch).is_some()
+            && kernel.state.device_connection(old.epoch).is_some()
             && timeout(HANDOVER_TIMEOUT, ended.cancelled()).await.is_err()
         {
             // The connection is now fenced without its last progress.
@@ -154,7 +156,7 @@ impl Nodes {
 
     /// A machine that has lost its power withdraws no poll. Its other clients must not each wait for it too.
     fn give_up_if_silent(&self, owner: Owner, since: Instant) {
-        if let Some(node) = self.known.lock().of(owner).filter(|node| node.heard <= since) {
+        if let Some(node) = self.known.lock().of(owner).filter(|node| node.last_seen <= since) {
             node.is_gone = true;
         }
     }
@@ -177,7 +179,7 @@ impl Drop for Handover<'_> {
 }
 
 /// A poll in flight. It marks its node as gone if it is dropped before its end.
-struct OpenPoll<'a> {
+pub(crate) struct OpenPoll<'a> {
     nodes: &'a Nodes,
     owner: Option<Owner>,
 }
@@ -191,14 +193,14 @@ impl Drop for OpenPoll<'_> {
     }
 }
 
-pub async fn watch(hosted: &HostedGroup, request: &Watch) -> Result<Reply, Ended> {
-    let (nodes, owner) = (&hosted.devices.nodes, wire::read_owner(request.owner));
+pub(super) async fn watch(mqtt: &Mqtt, request: &Watch) -> Result<Reply, Ended> {
+    let (nodes, owner) = (&mqtt.devices.nodes, wire::read_owner(request.owner));
     let ends = Instant::now() + Duration::from_millis(request.poll_ms.min(LONG_POLLING_MS_MAX));
-    let mut poll = LongPoll::new(hosted, ends, nodes.heard(hosted.term(), owner));
+    let mut poll = LongPoll::new(&mqtt.kernel, ends, nodes.record_heartbeat(mqtt.kernel.term(), owner));
     let mut open = OpenPoll { nodes, owner: Some(owner) };
     let mut watched = Watched::default();
     if let Some(audit) = &request.audit {
-        watched.taken_over = compare(hosted, owner, audit).await?;
+        watched.taken_over = compare(mqtt, owner, audit).await?;
     }
     while poll.next().await? {
         let notices = nodes.known.lock().of(owner).map(|node| std::mem::take(&mut node.notices));
@@ -208,7 +210,7 @@ pub async fn watch(hosted: &HostedGroup, request: &Watch) -> Result<Reply, Ended
                 Notice::Deleted => watched.deleted.push(epoch),
             }
         }
-        let bindings = hosted.state.bindings();
+        let bindings = mqtt.kernel.state.bindings();
         watched.bindings =
             (bindings.version > request.bindings_version).then(|| wire::write_bindings(&bindings));
         if watched != Watched::default() {
@@ -216,20 +218,21 @@ pub async fn watch(hosted: &HostedGroup, request: &Watch) -> Result<Reply, Ended
         }
     }
     // A leader that is cut off must not assure its own node that all is well.
-    if watched == Watched::default() && !hosted.state.device_epochs(owner, 1).is_empty() {
-        barrier(hosted).await?;
+    if watched == Watched::default() && !mqtt.kernel.state.device_epochs(owner, 1).is_empty() {
+        barrier(&mqtt.kernel).await?;
     }
     open.owner = None;
     Ok(Reply::Watched(watched))
 }
 
 /// Ends the sessions that the owner has no connection for, and returns its connections that have no session.
-async fn compare(hosted: &HostedGroup, owner: Owner, audit: &Audit) -> Result<Vec<u64>, Ended> {
-    let applied = hosted.state.last_command().map_or(0, |entry| entry.index.get());
-    let connected = hosted.state.device_epochs(owner, usize::MAX);
+async fn compare(mqtt: &Mqtt, owner: Owner, audit: &Audit) -> Result<Vec<u64>, Ended> {
+    let applied = mqtt.kernel.state.last_command().map_or(0, |entry| entry.index.get());
+    let connected = mqtt.kernel.state.device_epochs(owner, usize::MAX);
     let is_lost = |epoch: &u64| {
         audit.epochs.binary_search(epoch).is_err()
-            && hosted
+            && mqtt
+                .kernel
                 .state
                 .device_connection(*epoch)
                 .is_some_and(|session| session.number < audit.connecting_from)
@@ -237,7 +240,7 @@ async fn compare(hosted: &HostedGroup, owner: Owner, audit: &Audit) -> Result<Ve
     let lost: Vec<u64> = connected.iter().copied().filter(is_lost).collect();
     for epochs in lost.chunks(SESSIONS_PER_ENTRY_MAX) {
         // The poll also has to succeed on a full disk. The next audit tries again.
-        if let Err(Ended::NotExecuted(not_executed)) = sessions::lose(hosted, epochs, None).await {
+        if let Err(Ended::NotExecuted(not_executed)) = sessions::lose(mqtt, epochs, None).await {
             return Err(not_executed.into());
         }
     }
@@ -255,10 +258,10 @@ mod tests {
         let [first, second, silent] = [(1, 7), (1, 8), (2, 7)].map(|(node, run)| Owner { node, run });
         assert!(!nodes.is_lost(Term(1), silent));
         tokio::time::advance(SILENCE_MAX).await;
-        nodes.heard(Term(1), first);
+        nodes.record_heartbeat(Term(1), first);
         assert_eq!([first, silent].map(|owner| nodes.is_lost(Term(1), owner)), [false, true]);
-        nodes.heard(Term(1), second);
-        nodes.heard(Term(1), first);
+        nodes.record_heartbeat(Term(1), second);
+        nodes.record_heartbeat(Term(1), first);
         assert_eq!(
             [first, second].map(|owner| nodes.is_lost(Term(1), owner)),
             [true, false],
@@ -272,11 +275,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_takeover_waits_for_no_node_that_has_been_silent_since_the_notice_before() {
         let (nodes, owner, asked) = (Nodes::default(), Owner { node: 1, run: 7 }, Instant::now());
-        nodes.heard(Term(1), owner);
+        nodes.record_heartbeat(Term(1), owner);
         tokio::time::advance(HANDOVER_TIMEOUT).await;
         nodes.give_up_if_silent(owner, asked);
         assert!(!nodes.notify(owner, 1, Notice::TakenOver));
-        nodes.heard(Term(1), owner);
+        nodes.record_heartbeat(Term(1), owner);
         nodes.give_up_if_silent(owner, asked);
         assert!(nodes.notify(owner, 2, Notice::TakenOver));
     }

@@ -15,19 +15,20 @@ use ledgermq_edge::mqtt::{check_message, wire};
 use ledgermq_edge::policy::quotas::{Admission, Amount, Pass, Sending};
 use ledgermq_edge::policy::users::{Guard, Intent};
 use ledgermq_edge::request::{Asker, CallContext, GroupResponse, Refused, answer_by};
-use ledgermq_proto::forward::{device_reply as reply, device_request as request};
+use ledgermq_proto::forward::device_reply::{self as reply, Kind as Reply};
+use ledgermq_proto::forward::device_request as request;
 use ledgermq_state::{
     BodyEncoding, DeviceAnswer, DeviceSession, MessageType, NewMessage, PublishedItem, Publishing, TopicId,
     TopicView, Wills, records_bytes,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{
-    Ended, HostedGroup, Reply, bad_request, barrier, device_answer, propose_encoded, response, wrong_answer,
-};
-use crate::produce::enter_log;
-use crate::shared_entries;
-use crate::topic_config::check_send;
+use super::{Mqtt, bad_request, device_answer, propose_encoded, response, wrong_answer};
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
+use crate::kernel::propose::enter_log;
+use crate::kernel::shared_entries;
+use crate::topics::topic_config::check_send;
 
 const LOG_TARGET: &str = log_target!("mqtt::publish");
 
@@ -41,7 +42,7 @@ type Record = (TopicId, NewMessage);
 
 /// Turns messages into records. It looks each topic up once.
 struct Placer<'a> {
-    hosted: &'a HostedGroup,
+    mqtt: &'a Mqtt,
     guard: &'a Guard,
     bindings: Arc<Bindings>,
     topics: Vec<TopicView>,
@@ -49,8 +50,14 @@ struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    fn new(hosted: &'a HostedGroup, guard: &'a Guard) -> Self {
-        Self { hosted, guard, bindings: hosted.state.bindings(), topics: Vec::new(), now: hosted.now() }
+    fn new(mqtt: &'a Mqtt, guard: &'a Guard) -> Self {
+        Self {
+            mqtt,
+            guard,
+            bindings: mqtt.kernel.state.bindings(),
+            topics: Vec::new(),
+            now: mqtt.kernel.now(),
+        }
     }
 
     fn record(
@@ -67,7 +74,7 @@ impl<'a> Placer<'a> {
         let binding = self.bindings.topics.get(name).ok_or(NotStored::TopicMissing)?;
         let topic = TopicId(binding.home_topic().ok_or(NotStored::TopicMissing)?);
         if !self.topics.iter().any(|known| known.id == topic) {
-            self.topics.extend(self.hosted.state.topic_by_id(topic));
+            self.topics.extend(self.mqtt.kernel.state.topic_by_id(topic));
         }
         let view = self.topics.iter().find(|known| known.id == topic).ok_or(NotStored::TopicMissing)?;
         let queues = binding.publish_queues.min(view.write_queues());
@@ -101,14 +108,17 @@ impl<'a> Placer<'a> {
         let record = self.record(&context, message_id(session.epoch, 0, 0), message, Guard::allows_will);
         if let Err(reason) = &record {
             let (client_id, subject) = (excerpt(&session.client_id), excerpt(&message.subject));
-            tracing::warn!(target: LOG_TARGET, client_id, subject, ?reason, "a will cannot be published and is dropped");
+            tracing::warn!(
+                target: LOG_TARGET, client_id, subject, ?reason,
+                "a will cannot be published and is dropped"
+            );
         }
         record.ok()
     }
 
     fn admit(&self, context: &CallContext, request: &request::Publish, records: &[Record]) -> Admission {
         let user = context.asker.as_ref().map(|principal| &*principal.user);
-        let quotas = &self.hosted.quotas;
+        let quotas = &self.mqtt.kernel.quotas;
         if records.is_empty()
             || !quotas.limits_send(user, self.topics.iter().map(|topic| topic.name.as_str()))
         {
@@ -138,14 +148,14 @@ impl<'a> Placer<'a> {
             let of_topic =
                 stored.iter().filter_map(|index| records.get(*index)).filter(|(of, _)| *of == topic.id);
             let body_bytes = of_topic.map(|(_, message)| message.body.len());
-            self.hosted.history.count_stored(topic.id, body_bytes.clone());
-            self.hosted.metrics.messages_in(&topic.name, body_bytes);
+            self.mqtt.history.count_stored(topic.id, body_bytes.clone());
+            self.mqtt.kernel.metrics.messages_in(&topic.name, body_bytes);
         }
     }
 }
 
-pub async fn publish(
-    hosted: &Arc<HostedGroup>,
+pub(super) async fn publish(
+    mqtt: &Arc<Mqtt>,
     guard: &Guard,
     context: &CallContext,
     request: &request::Publish,
@@ -158,11 +168,11 @@ pub async fn publish(
         ))
         .into());
     }
-    let mut session = hosted.state.device_connection(epoch);
+    let mut session = mqtt.kernel.state.device_connection(epoch);
     if session.is_none() {
         // A replaced leader may not have heard of the connection.
-        Box::pin(barrier(hosted)).await?;
-        session = hosted.state.device_connection(epoch);
+        Box::pin(barrier(&mqtt.kernel)).await?;
+        session = mqtt.kernel.state.device_connection(epoch);
     }
     let Some(session) = session else { return Ok(response(Reply::Fenced(true))) };
     if session.published == sequence {
@@ -170,8 +180,8 @@ pub async fn publish(
     }
     let releases = request.releases.iter().copied().map(wire::packet_id).collect();
     let mut head = Publishing { epoch, sequence, messages: count as u32, releases, ..Publishing::default() };
-    let _placing = hosted.devices.placing.read().await;
-    let (mut placer, mut records) = (Placer::new(hosted, guard), Vec::with_capacity(count));
+    let _placing = mqtt.devices.placing.read().await;
+    let (mut placer, mut records) = (Placer::new(mqtt, guard), Vec::with_capacity(count));
     for (position, (message, packet_id)) in (0u32..).zip(request.messages.iter().zip(&request.packet_ids)) {
         let (message, packet_id) = (wire::read_message(message.clone()), wire::packet_id(*packet_id));
         check_message(&message)?;
@@ -195,9 +205,9 @@ pub async fn publish(
     };
     // Releases alone are also taken on a full disk.
     let bytes = records_bytes(&records) + HEAD_BYTES_MAX.min(64 * (count + 1));
-    let _room = if records.is_empty() { None } else { Some(enter_log(hosted, bytes, context).await?) };
-    let command = head.encode(hosted.now(), &records);
-    match device_answer(shared_entries::propose_encoded(hosted, command).await?)? {
+    let _room = if records.is_empty() { None } else { Some(enter_log(&mqtt.kernel, bytes, context).await?) };
+    let command = head.encode(mqtt.kernel.now(), &records);
+    match device_answer(shared_entries::propose_encoded(&mqtt.kernel, command).await?)? {
         DeviceAnswer::Published { messages, not_stored, stored } => {
             placer.count(&records, &stored);
             Ok(published(messages, &not_stored))
@@ -213,20 +223,20 @@ fn published(messages: u32, not_stored: &BTreeMap<u32, NotStored>) -> GroupRespo
 }
 
 /// The will of a session, authorized by the present rules; `None` if it is to be dropped.
-pub fn will_record(hosted: &HostedGroup, guard: &Guard, session: &DeviceSession) -> Option<Record> {
-    Placer::new(hosted, guard).will(session)
+pub(super) fn will_record(mqtt: &Mqtt, guard: &Guard, session: &DeviceSession) -> Option<Record> {
+    Placer::new(mqtt, guard).will(session)
 }
 
 /// Publishes the wills of the first sessions, as many as fit into one entry.
-pub async fn publish_wills(
-    hosted: &HostedGroup,
+pub(super) async fn publish_wills(
+    mqtt: &Mqtt,
     guard: &Guard,
     sessions: Vec<Arc<DeviceSession>>,
 ) -> Result<(), Ended> {
-    hosted.check_room_for_messages()?;
-    let _placing = hosted.devices.placing.read().await;
+    mqtt.kernel.check_room_for_messages()?;
+    let _placing = mqtt.devices.placing.read().await;
     let (mut placer, mut head, mut records, mut bytes) =
-        (Placer::new(hosted, guard), Wills::default(), Vec::new(), 0);
+        (Placer::new(mqtt, guard), Wills::default(), Vec::new(), 0);
     for session in sessions {
         match placer.will(&session) {
             Some(record) => {
@@ -240,7 +250,7 @@ pub async fn publish_wills(
             break;
         }
     }
-    match propose_encoded(hosted, head.encode(hosted.now(), &records)).await? {
+    match propose_encoded(&mqtt.kernel, head.encode(mqtt.kernel.now(), &records)).await? {
         DeviceAnswer::WillsPublished(stored) => {
             placer.count(&records, &stored);
             Ok(())

@@ -21,17 +21,17 @@ use ledgermq_common::subjects::{SUBJECT_BYTES_MAX, check_filter, share_group, sp
 use ledgermq_edge::mqtt::{check_client_id, check_message, wire};
 use ledgermq_edge::policy::users::{Guard, Intent};
 use ledgermq_edge::request::{CallContext, Code, NotExecuted, Refused};
-use ledgermq_proto::forward::{device, device_reply as reply, device_request as request};
+use ledgermq_proto::forward::device_reply::{self as reply, Kind as Reply};
+use ledgermq_proto::forward::{device, device_request as request};
 use ledgermq_state::{
     ChangeSubscriptions, Command, Connecting, ConnectionEnd, DeviceAnswer, DeviceSession, DeviceStats,
     DisconnectDevices, ReportProgress, SessionReport,
 };
 
 use super::nodes::Notice;
-use super::{
-    Ended, HostedGroup, Reply, bad_request, bindings, keeps_backlogs, propose, propose_encoded, publish,
-    wrong_answer,
-};
+use super::{Mqtt, bad_request, bindings, keeps_backlogs, propose, propose_encoded, publish, wrong_answer};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("mqtt::sessions");
 
@@ -41,45 +41,45 @@ const TAKEOVER_INTERVAL_MS: u64 = 1_000;
 /// Each further attempt follows a change of the session, or a will that became due meanwhile.
 const CONNECT_ATTEMPTS_MAX: usize = 4;
 
-pub async fn connect(
-    hosted: &HostedGroup,
+pub(super) async fn connect(
+    mqtt: &Mqtt,
     guard: &Guard,
     context: &CallContext,
     request: &request::Connect,
 ) -> Result<Reply, Ended> {
-    let mut head = connecting(hosted, guard, context, request)?;
-    hosted.devices.nodes.heard(hosted.term(), head.owner);
+    let mut head = connecting(&mqtt.kernel, guard, context, request)?;
+    mqtt.devices.nodes.record_heartbeat(mqtt.kernel.term(), head.owner);
     let checks_user = head.checks_user;
     let may_take = |old: &DeviceSession| {
-        checks_user && !old.admits(context.origin().0) && may_take_session(hosted, guard, context, old)
+        checks_user && !old.admits(context.origin().0) && may_take_session(&mqtt.kernel, guard, context, old)
     };
-    let old = hosted.state.device_session(&head.client_id).filter(|old| {
+    let old = mqtt.kernel.state.device_session(&head.client_id).filter(|old| {
         let is_retry = old.owner == head.owner && old.number >= head.number;
         old.is_connected && !is_retry && (!checks_user || old.admits(&head.user) || may_take(old))
     });
     if let Some(old) = old {
         head.takes_over = true;
-        slow_down_repeats(hosted, &old, &head).await;
-        hosted.devices.nodes.hand_over(hosted, &old).await;
+        slow_down_repeats(&mqtt.kernel, &old, &head).await;
+        mqtt.devices.nodes.hand_over(&mqtt.kernel, &old).await;
     }
-    hosted.record_pauses().await?;
+    mqtt.kernel.record_pauses().await?;
     for _ in 0..CONNECT_ATTEMPTS_MAX {
         if context.remaining().is_zero() {
             return Err(NotExecuted::DeadlinePassed.into());
         }
-        let _placing = hosted.devices.placing.read().await;
-        let now = hosted.now().max(hosted.state.now());
-        let old = hosted.state.device_session(&head.client_id).filter(|old| {
+        let _placing = mqtt.devices.placing.read().await;
+        let now = mqtt.kernel.now().max(mqtt.kernel.state.now());
+        let old = mqtt.kernel.state.device_session(&head.client_id).filter(|old| {
             old.is_will_due(now, head.clean_start) && (old.owner != head.owner || old.number < head.number)
         });
-        let taken = hosted.state.device_session(&head.client_id).filter(|old| may_take(old));
+        let taken = mqtt.kernel.state.device_session(&head.client_id).filter(|old| may_take(old));
         head.checks_user = checks_user && taken.is_none();
         head.will_of = old.as_ref().map_or(0, |old| old.epoch);
-        let will = Vec::from_iter(old.and_then(|old| publish::will_record(hosted, guard, &old)));
-        match propose_encoded(hosted, head.encode(now, &will)).await? {
+        let will = Vec::from_iter(old.and_then(|old| publish::will_record(mqtt, guard, &old)));
+        match propose_encoded(&mqtt.kernel, head.encode(now, &will)).await? {
             DeviceAnswer::Connected { session, replaced } => {
                 if let Some(old) = &replaced {
-                    hosted.devices.nodes.notify(old.owner, old.epoch, Notice::TakenOver);
+                    mqtt.devices.nodes.notify(old.owner, old.epoch, Notice::TakenOver);
                 }
                 if let Some(old) = taken {
                     let parameters = json!({ "client_id": old.client_id, "owner": old.user, "resumed": session.is_resumed });
@@ -87,20 +87,22 @@ pub async fn connect(
                         AuditEvent::new("take over session", &session_resource(&old), fields(parameters));
                     guard.note_change(context, event);
                 }
-                hosted.devices.add_orphans(replaced);
-                hosted.devices.has_work.notify_one();
-                return Ok(connected(hosted, &session));
+                mqtt.devices.add_orphans(replaced);
+                mqtt.devices.has_work.notify_one();
+                return Ok(connected(&mqtt.kernel, &session));
             }
             DeviceAnswer::Stale => {}
             DeviceAnswer::Fenced => return Ok(Reply::Fenced(true)),
             DeviceAnswer::OfAnotherUser => {
                 let why = format!("client id \"{}\" has a session of another user", excerpt(&head.client_id));
-                let resource = hosted.state.device_session(&head.client_id).map(|old| session_resource(&old));
+                let resource =
+                    mqtt.kernel.state.device_session(&head.client_id).map(|old| session_resource(&old));
                 guard.deny(context, ("take over session", &resource.unwrap_or_default()), why.clone())?;
                 return Err(Refused::new(Code::Unauthorized, why).into());
             }
             DeviceAnswer::Full => {
-                let DeviceStats { sessions, sessions_bytes_max: limit, .. } = hosted.state.device_stats();
+                let DeviceStats { sessions, sessions_bytes_max: limit, .. } =
+                    mqtt.kernel.state.device_stats();
                 let why = format!(
                     "{sessions} sessions have reached the limit of {limit} bytes; delete unused sessions, or raise \
                      mqtt.sessions_memory_bytes, which needs feature level {}",
@@ -117,11 +119,11 @@ pub async fn connect(
 
 /// A session changes its owner by a rule. That of a deleted user also goes to a principal that may make all of its
 /// subscriptions, so that none of its messages is skipped.
-fn may_take_session(hosted: &HostedGroup, guard: &Guard, context: &CallContext, old: &DeviceSession) -> bool {
+fn may_take_session(kernel: &Kernel, guard: &Guard, context: &CallContext, old: &DeviceSession) -> bool {
     let is_orphan =
-        !Principal::from(old.user.as_str()).is_external() && hosted.state.user(&old.user).is_none();
+        !Principal::from(old.user.as_str()).is_external() && kernel.state.user(&old.user).is_none();
     let may_subscribe = |filter: &str| {
-        let (bindings, (_, filter)) = (hosted.state.bindings(), split_share(filter));
+        let (bindings, (_, filter)) = (kernel.state.bindings(), split_share(filter));
         guard.allows_subject(context, Intent::Subscribe(bindings.topic_of(filter)), filter)
     };
     (is_orphan && old.state.subscriptions.iter().all(|of| may_subscribe(&of.filter)))
@@ -133,7 +135,7 @@ fn session_resource(session: &DeviceSession) -> String {
 }
 
 fn connecting(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     guard: &Guard,
     context: &CallContext,
     request: &request::Connect,
@@ -143,7 +145,7 @@ fn connecting(
     if let Some(message) = &will {
         check_message(message)?;
         if !guard.lets_everybody_in() {
-            let bindings = hosted.state.bindings();
+            let bindings = kernel.state.bindings();
             guard.authorize_subject(
                 context,
                 Intent::Produce(bindings.topic_of(&message.subject)),
@@ -165,8 +167,8 @@ fn connecting(
     })
 }
 
-async fn slow_down_repeats(hosted: &HostedGroup, old: &DeviceSession, new: &Connecting) {
-    let left_ms = TAKEOVER_INTERVAL_MS.saturating_sub(hosted.now().saturating_ms_since(old.since));
+async fn slow_down_repeats(kernel: &Kernel, old: &DeviceSession, new: &Connecting) {
+    let left_ms = TAKEOVER_INTERVAL_MS.saturating_sub(kernel.now().saturating_ms_since(old.since));
     if old.takes_over && left_ms > 0 {
         tracing::warn!(
             target: LOG_TARGET,
@@ -179,7 +181,7 @@ async fn slow_down_repeats(hosted: &HostedGroup, old: &DeviceSession, new: &Conn
     }
 }
 
-fn connected(hosted: &HostedGroup, session: &DeviceSession) -> Reply {
+fn connected(kernel: &Kernel, session: &DeviceSession) -> Reply {
     let state = session.state.clone();
     Reply::Connected(reply::Connected {
         epoch: session.epoch,
@@ -187,12 +189,12 @@ fn connected(hosted: &HostedGroup, session: &DeviceSession) -> Reply {
         subscriptions: state.subscriptions.into_iter().map(wire::write_subscription).collect(),
         progress: Some(wire::write_progress(state.progress)),
         held_ids: state.held_ids.into_iter().map(u32::from).collect(),
-        bindings_version: hosted.state.bindings().version,
+        bindings_version: kernel.state.bindings().version,
     })
 }
 
-pub async fn subscribe(
-    hosted: &HostedGroup,
+pub(super) async fn subscribe(
+    kernel: &Kernel,
     guard: &Guard,
     context: &CallContext,
     request: &request::Subscribe,
@@ -200,7 +202,7 @@ pub async fn subscribe(
     let wanted: Vec<Subscription> =
         request.subscriptions.iter().cloned().map(wire::read_subscription).collect();
     check_filters(wanted.iter().map(|wanted| &wanted.filter))?;
-    let bindings = hosted.state.bindings();
+    let bindings = kernel.state.bindings();
     // With other bindings apply rejects the command, and the edge authorizes the filters again.
     if !guard.lets_everybody_in() && bindings.version <= request.bindings_version {
         for text in wanted.iter().map(|wanted| &wanted.filter) {
@@ -213,7 +215,7 @@ pub async fn subscribe(
             }
         }
     }
-    let is_stored = keeps_backlogs(hosted);
+    let is_stored = keeps_backlogs(kernel);
     let command = ChangeSubscriptions {
         wants_retained: (0..)
             .zip(&wanted)
@@ -227,26 +229,26 @@ pub async fn subscribe(
         ends: request.ends.clone(),
         bindings_version: request.bindings_version,
     };
-    change_subscriptions(hosted, command).await
+    change_subscriptions(kernel, command).await
 }
 
-pub async fn unsubscribe(hosted: &HostedGroup, request: &request::Unsubscribe) -> Result<Reply, Ended> {
+pub(super) async fn unsubscribe(kernel: &Kernel, request: &request::Unsubscribe) -> Result<Reply, Ended> {
     check_filters(request.filters.iter())?;
     let (epoch, sequence, remove) = (request.epoch, request.sequence, request.filters.clone());
     change_subscriptions(
-        hosted,
+        kernel,
         ChangeSubscriptions { epoch, sequence, remove, ..ChangeSubscriptions::default() },
     )
     .await
 }
 
-async fn change_subscriptions(hosted: &HostedGroup, command: ChangeSubscriptions) -> Result<Reply, Ended> {
-    match propose(hosted, Command::ChangeSubscriptions(command)).await? {
+async fn change_subscriptions(kernel: &Kernel, command: ChangeSubscriptions) -> Result<Reply, Ended> {
+    match propose(kernel, Command::ChangeSubscriptions(command)).await? {
         DeviceAnswer::Subscribed { subscriptions, as_of } => {
             let subscriptions = subscriptions.into_iter().map(wire::write_subscription).collect();
             Ok(Reply::Subscribed(reply::Subscribed { subscriptions, as_of }))
         }
-        DeviceAnswer::Stale => Ok(bindings::all(hosted)),
+        DeviceAnswer::Stale => Ok(bindings::all(kernel)),
         DeviceAnswer::Fenced => Ok(Reply::Fenced(true)),
         other => Err(wrong_answer(other)),
     }
@@ -262,53 +264,57 @@ fn check_filters<'a>(mut filters: impl ExactSizeIterator<Item = &'a String>) -> 
     filters.try_for_each(|filter| check_filter(filter).map_err(bad_request))
 }
 
-pub async fn report(hosted: &HostedGroup, request: &request::Report) -> Result<Reply, Ended> {
+pub(super) async fn report(kernel: &Kernel, request: &request::Report) -> Result<Reply, Ended> {
     let sessions = request.sessions.iter().map(|it| {
-        let progress = checked_progress(hosted, it.progress.clone().unwrap_or_default())?;
+        let progress = checked_progress(kernel, it.progress.clone().unwrap_or_default())?;
         Ok(SessionReport { epoch: it.epoch, sequence: it.sequence, progress })
     });
     let sessions = sessions.collect::<Result<_, Refused>>()?;
-    match propose(hosted, Command::ReportProgress(ReportProgress { sessions })).await? {
+    match propose(kernel, Command::ReportProgress(ReportProgress { sessions })).await? {
         DeviceAnswer::Reported(fenced) => Ok(Reply::Reported(reply::Reported { fenced })),
         other => Err(wrong_answer(other)),
     }
 }
 
-pub async fn disconnect(hosted: &HostedGroup, request: &request::Disconnect) -> Result<Reply, Ended> {
+pub(super) async fn disconnect(mqtt: &Mqtt, request: &request::Disconnect) -> Result<Reply, Ended> {
     let end = ConnectionEnd {
         epoch: request.epoch,
         publishes_will: request.publishes_will,
         expiry_s: request.expiry_s,
-        progress: request.progress.clone().map(|progress| checked_progress(hosted, progress)).transpose()?,
+        progress: request
+            .progress
+            .clone()
+            .map(|progress| checked_progress(&mqtt.kernel, progress))
+            .transpose()?,
         node_heard_at: None,
     };
-    propose(hosted, Command::DisconnectDevices(DisconnectDevices { ends: vec![end] })).await?;
-    hosted.devices.nodes.handed_over(request.epoch);
-    hosted.devices.has_work.notify_one();
+    propose(&mqtt.kernel, Command::DisconnectDevices(DisconnectDevices { ends: vec![end] })).await?;
+    mqtt.devices.nodes.handed_over(request.epoch);
+    mqtt.devices.has_work.notify_one();
     Ok(Reply::Done(true))
 }
 
 /// Ends connections that their node cannot end. Their wills become due.
-pub async fn lose(
-    hosted: &HostedGroup,
+pub(super) async fn lose(
+    mqtt: &Mqtt,
     epochs: &[u64],
     node_heard_at: Option<UnixMillis>,
 ) -> Result<(), Ended> {
-    let node_heard_at = node_heard_at.filter(|_| keeps_backlogs(hosted));
+    let node_heard_at = node_heard_at.filter(|_| keeps_backlogs(&mqtt.kernel));
     let ends =
         epochs.iter().map(|epoch| ConnectionEnd { node_heard_at, ..ConnectionEnd::lost(*epoch) }).collect();
-    match propose(hosted, Command::DisconnectDevices(DisconnectDevices { ends })).await? {
-        DeviceAnswer::Disconnected(ended) => hosted.devices.add_orphans(ended),
+    match propose(&mqtt.kernel, Command::DisconnectDevices(DisconnectDevices { ends })).await? {
+        DeviceAnswer::Disconnected(ended) => mqtt.devices.add_orphans(ended),
         other => return Err(wrong_answer(other)),
     }
-    hosted.devices.has_work.notify_one();
+    mqtt.devices.has_work.notify_one();
     Ok(())
 }
 
 /// The front keeps these limits. A stream that has vanished may still have a cursor.
-fn checked_progress(hosted: &HostedGroup, progress: device::Progress) -> Result<Progress, Refused> {
+fn checked_progress(kernel: &Kernel, progress: device::Progress) -> Result<Progress, Refused> {
     let mut progress = wire::read_progress(progress);
-    if !keeps_backlogs(hosted) {
+    if !keeps_backlogs(kernel) {
         progress.scan = ScanPosition::default();
     }
     let is_too_long =

@@ -13,16 +13,19 @@ use ledgermq_common::limits::LONG_POLLING_MS_MAX;
 use ledgermq_common::{QueueId, QueueOffset, subjects};
 use ledgermq_edge::mqtt::{decompressed, device_message, wire};
 use ledgermq_edge::request::{Code, Refused};
-use ledgermq_proto::forward::device_reply::{Entry, Page};
+use ledgermq_proto::forward::device_reply::{Entry, Kind as Reply, Page};
 use ledgermq_proto::forward::device_request::{Read, ReadRetained};
 use ledgermq_state::{Candidates, IndexEntry, TopicId, TopicView};
 use tokio::time::Instant;
 
 use super::indexing::entries;
-use super::{Ended, HostedGroup, Reply, bad_request, barrier};
-use crate::long_poll::LongPoll;
-use crate::records::{message_bytes, read_record};
-use crate::topic_config::check_receive;
+use super::{Mqtt, bad_request};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
+use crate::kernel::long_poll::LongPoll;
+use crate::kernel::records::{message_bytes, read_record};
+use crate::topics::topic_config::check_receive;
 
 /// A page ends with the message that reaches this size.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -35,7 +38,7 @@ const LOOKUP_BYTES: u64 = 128;
 
 /// A page that is being filled.
 struct Reader<'a> {
-    hosted: &'a HostedGroup,
+    mqtt: &'a Mqtt,
     topic: &'a TopicView,
     request: &'a Read,
     now: UnixMillis,
@@ -43,20 +46,21 @@ struct Reader<'a> {
     bytes: usize,
 }
 
-pub async fn read(hosted: &Arc<HostedGroup>, request: &Read) -> Result<Reply, Ended> {
+pub(super) async fn read(mqtt: &Arc<Mqtt>, request: &Read) -> Result<Reply, Ended> {
     if request.filters.len() > FILTERS_PER_REQUEST_MAX {
         return Err(bad_request(format!("a read has at most {FILTERS_PER_REQUEST_MAX} filters")).into());
     }
     if !request.filters.is_empty() {
-        let (shared, request) = (Arc::clone(hosted), request.clone());
-        return Ok(Reply::Page(hosted.beside.run(move || page_of(&shared, &request)).await??));
+        let (shared, request) = (Arc::clone(mqtt), request.clone());
+        return Ok(Reply::Page(mqtt.kernel.blocking.run(move || page_of(&shared, &request)).await??));
     }
     let ends = Instant::now() + Duration::from_millis(request.poll_ms.min(LONG_POLLING_MS_MAX));
     let (topic, queue) = (TopicId(request.topic_id), QueueId(request.queue));
-    let mut poll = LongPoll::new(hosted, ends, hosted.waiters.watch_queues([(topic, queue)].into_iter())?);
+    let mut poll =
+        LongPoll::new(&mqtt.kernel, ends, mqtt.kernel.waiters.watch_queues([(topic, queue)].into_iter())?);
     let mut page = Page::default();
     while poll.next().await? {
-        page = page_of(hosted, request)?;
+        page = page_of(mqtt, request)?;
         if page.next > request.from {
             break;
         }
@@ -64,16 +68,16 @@ pub async fn read(hosted: &Arc<HostedGroup>, request: &Read) -> Result<Reply, En
     Ok(Reply::Page(page))
 }
 
-fn page_of(hosted: &HostedGroup, request: &Read) -> Result<Page, Refused> {
+fn page_of(mqtt: &Mqtt, request: &Read) -> Result<Page, Refused> {
     let id = TopicId(request.topic_id);
-    let range_now = || hosted.state.queue_ranges(id)?.get(request.queue as usize).cloned();
-    let Some((topic, range)) = hosted.state.topic_by_id(id).zip(range_now()) else {
+    let range_now = || mqtt.kernel.state.queue_ranges(id)?.get(request.queue as usize).cloned();
+    let Some((topic, range)) = mqtt.kernel.state.topic_by_id(id).zip(range_now()) else {
         return Err(Refused::new(Code::TopicNotFound, "the topic of the stream was deleted"));
     };
     check_receive(&topic.name, &topic.config, topic.revoked_perm)?;
     let from = request.from.max(range.start);
     let page = Page { next: from, first: range.start, end: range.end, ..Page::default() };
-    let mut reader = Reader { hosted, topic: &topic, request, now: hosted.now(), page, bytes: 0 };
+    let mut reader = Reader { mqtt, topic: &topic, request, now: mqtt.kernel.now(), page, bytes: 0 };
     let read = if request.filters.is_empty() { reader.read_all() } else { reader.read_matching() };
     let mut page = reader.page;
     // The read skips what retention removes meanwhile, and only `first` reports that to the session.
@@ -106,7 +110,7 @@ impl Reader<'_> {
     /// Reads only the records that the subject index names, and all where it has not got to yet.
     fn read_matching(&mut self) -> Result<(), Refused> {
         let (queue, end, mut scanned) = ((self.topic.id, self.request.queue), self.page.end, 0);
-        let index = self.hosted.devices.indexes.for_read(queue, self.page.next..end);
+        let index = self.mqtt.devices.indexes.for_read(queue, self.page.next..end);
         while self.page.next < end && scanned < SCAN_BYTES_MAX {
             let (from, max) = (self.page.next, self.messages_max());
             let found =
@@ -127,7 +131,7 @@ impl Reader<'_> {
                 if self.is_full() || scanned >= SCAN_BYTES_MAX {
                     return Ok(());
                 }
-                scanned += message_bytes(self.hosted, entry);
+                scanned += message_bytes(&self.mqtt.kernel, entry);
                 self.add(offset, entry)?;
             }
             self.page.next = next;
@@ -137,11 +141,11 @@ impl Reader<'_> {
     }
 
     fn entries(&self, from: u64, to: u64, max: u32) -> (Vec<(QueueOffset, IndexEntry)>, u64) {
-        entries(self.hosted, (self.topic.id, self.request.queue), from..to, max)
+        entries(&self.mqtt.kernel, (self.topic.id, self.request.queue), from..to, max)
     }
 
     fn add(&mut self, offset: QueueOffset, entry: IndexEntry) -> Result<(), Refused> {
-        let Some(stored) = read_record(self.hosted, entry)? else { return Ok(()) };
+        let Some(stored) = read_record(&self.mqtt.kernel, entry)? else { return Ok(()) };
         let (filters, name) = (&self.request.filters, &self.topic.name);
         let is_unwanted = |subject: String| !filters.iter().any(|filter| subjects::matches(filter, &subject));
         if !filters.is_empty() && subject_of(name, &stored.properties).is_some_and(is_unwanted) {
@@ -168,14 +172,14 @@ impl Reader<'_> {
     }
 }
 
-pub async fn retained(hosted: &HostedGroup, request: &ReadRetained) -> Result<Reply, Ended> {
+pub(super) async fn retained(kernel: &Kernel, request: &ReadRetained) -> Result<Reply, Ended> {
     subjects::check_filter(&request.filter).map_err(bad_request)?;
-    if hosted.state.last_command().is_none_or(|entry| entry.index.get() < request.as_of) {
-        barrier(hosted).await?;
+    if kernel.state.last_command().is_none_or(|entry| entry.index.get() < request.as_of) {
+        barrier(kernel).await?;
     }
     let (values, next_subject) =
-        hosted.state.retained(&request.filter, &request.after, RETAINED_PER_PAGE_MAX);
-    let (mut page, mut bytes, now) = (Page { next_subject, ..Page::default() }, 0, hosted.now());
+        kernel.state.retained(&request.filter, &request.after, RETAINED_PER_PAGE_MAX);
+    let (mut page, mut bytes, now) = (Page { next_subject, ..Page::default() }, 0, kernel.now());
     for value in values {
         // A newer value reaches the subscriber through its stream.
         if value.log_index > request.as_of || value.expires_at().is_some_and(|at| at <= now) {

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | within this broker group | ends the connections of lost nodes; publishes due wills; removes what has expired; stores the limit on sessions |
 //! | with the other broker groups | releases the leases of lost connections; closes unused shares; updates the streams |
-//! | the same, for [`backlogs`] | announces the retention that sessions need; settles closed streams |
+//! | the same, for [`backlogs`](super::backlogs) | announces the retention that sessions need; settles closed streams |
 //!
 //! They are separate so that a broker group without a leader delays no will.
 
@@ -20,38 +20,44 @@ use ledgermq_common::{ConsumerGroupName, GroupId, GroupName, LogIndex, features}
 use ledgermq_edge::Edge;
 use ledgermq_edge::mqtt::lease_holder;
 use ledgermq_edge::request::{CallContext, Code};
-use ledgermq_proto::forward::device_request::Share;
+use ledgermq_proto::forward::device_request::{Kind as Request, Share};
 use ledgermq_state::{BindTopic, Command, ExpireDevices, LimitSessions};
 use tokio::time::{Instant, sleep};
 
-use super::{Ended, HostedGroup, Request, backlogs, bindings, propose, publish, sessions};
+use super::{Mqtt, backlogs, bindings, propose, publish, sessions};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("mqtt::upkeep");
 
-pub const SESSIONS_PER_ENTRY_MAX: usize = 1_000;
+pub(super) const SESSIONS_PER_ENTRY_MAX: usize = 1_000;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Between two entries, so that the wills of a lost node leave room for its clients' new connections.
 const PAUSE: Duration = Duration::from_millis(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 /// Between two searches for closed streams that are finished.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CALLS_AT_ONCE: usize = 64;
 
 /// Runs for as long as the broker group is open. It sleeps while this node does not lead, or nothing is bound.
-pub async fn keep_device_sessions(hosted: Weak<HostedGroup>, edge: Edge) {
+pub(crate) async fn keep_device_sessions(mqtt: Weak<Mqtt>, edge: Edge) {
     let signals =
-        hosted.upgrade().map(|hosted| (hosted.raft_leadership(), Arc::clone(&hosted.devices.has_work)));
+        mqtt.upgrade().map(|mqtt| (mqtt.kernel.raft_leadership(), Arc::clone(&mqtt.devices.has_work)));
     let Some((mut leadership, has_work)) = signals else { return };
-    let active = || hosted.upgrade().filter(|hosted| hosted.leads() && hosted.state.bindings().version > 0);
+    let active =
+        || mqtt.upgrade().filter(|mqtt| mqtt.kernel.leads() && mqtt.kernel.state.bindings().version > 0);
     loop {
         let within = async {
-            while let Some(hosted) = active() {
-                let wait = settle(&hosted, &edge).await.unwrap_or_else(|ended| {
-                    tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?ended, "the upkeep of device sessions failed; will retry");
+            while let Some(mqtt) = active() {
+                let wait = settle(&mqtt, &edge).await.unwrap_or_else(|ended| {
+                    tracing::debug!(
+                        target: LOG_TARGET, group = %mqtt.kernel.name, ?ended,
+                        "the upkeep of device sessions failed; will retry"
+                    );
                     INTERVAL
                 });
-                drop(hosted);
+                drop(mqtt);
                 sleep(PAUSE).await;
                 // The timeout is the normal case.
                 let _ = tokio::time::timeout(wait, has_work.notified()).await;
@@ -59,38 +65,44 @@ pub async fn keep_device_sessions(hosted: Weak<HostedGroup>, edge: Edge) {
         };
         let across = async {
             let (mut refreshed, mut followed) = (Instant::now(), Followed::new());
-            while let Some(hosted) = active() {
-                release_orphans(&hosted, &edge).await;
-                let mut done = close_shares(&hosted, &edge).await;
-                if hosted.state.has_directory() || refreshed.elapsed() >= REFRESH_INTERVAL {
+            while let Some(mqtt) = active() {
+                release_orphans(&mqtt, &edge).await;
+                let mut done = close_shares(&mqtt.kernel, &edge).await;
+                if mqtt.kernel.state.has_directory() || refreshed.elapsed() >= REFRESH_INTERVAL {
                     (done, refreshed) =
-                        (done.and(refresh_streams(&hosted, &edge, &mut followed).await), Instant::now());
+                        (done.and(refresh_streams(&mqtt, &edge, &mut followed).await), Instant::now());
                 }
                 if let Err(ended) = done {
-                    tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?ended, "the upkeep of bindings and shares failed; will retry");
+                    tracing::debug!(
+                        target: LOG_TARGET, group = %mqtt.kernel.name, ?ended,
+                        "the upkeep of bindings and shares failed; will retry"
+                    );
                 }
-                drop(hosted);
+                drop(mqtt);
                 sleep(INTERVAL).await;
             }
         };
         let owed = async {
             let (mut announced, mut swept) = (Instant::now(), Instant::now());
-            while let Some(hosted) = active() {
+            while let Some(mqtt) = active() {
                 let sweeps = swept.elapsed() >= SWEEP_INTERVAL;
-                let mut done = backlogs::settle_closed(&hosted, &edge, sweeps).await;
+                let mut done = backlogs::settle_closed(&mqtt, &edge, sweeps).await;
                 if sweeps {
                     swept = Instant::now();
                 }
-                let is_changed =
-                    hosted.state.retention_wanted_by_sessions() != hosted.state.retention_for_sessions();
+                let is_changed = mqtt.kernel.state.retention_wanted_by_sessions()
+                    != mqtt.kernel.state.retention_for_sessions();
                 if is_changed || announced.elapsed() >= REFRESH_INTERVAL {
                     (done, announced) =
-                        (done.and(backlogs::announce_retention(&hosted, &edge).await), Instant::now());
+                        (done.and(backlogs::announce_retention(&mqtt.kernel, &edge).await), Instant::now());
                 }
                 if let Err(ended) = done {
-                    tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?ended, "the upkeep of sessions' backlogs failed; will retry");
+                    tracing::debug!(
+                        target: LOG_TARGET, group = %mqtt.kernel.name, ?ended,
+                        "the upkeep of sessions' backlogs failed; will retry"
+                    );
                 }
-                drop(hosted);
+                drop(mqtt);
                 sleep(INTERVAL).await;
             }
         };
@@ -110,15 +122,18 @@ pub async fn keep_device_sessions(hosted: Weak<HostedGroup>, edge: Edge) {
 }
 
 /// Proposes at most one entry for each step, and returns how long there is nothing more to do.
-async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
-    let (state, guard) = (&hosted.state, edge.guard());
-    let bytes = hosted.settings.sessions_memory_bytes;
+async fn settle(mqtt: &Mqtt, edge: &Edge) -> Result<Duration, Ended> {
+    let (state, guard) = (&mqtt.kernel.state, edge.guard());
+    let bytes = mqtt.kernel.settings.sessions_memory_bytes;
     if state.feature_level() >= features::SESSION_MEMORY && state.device_stats().sessions_bytes_max != bytes {
-        propose(hosted, Command::LimitSessions(LimitSessions { bytes })).await?;
-        tracing::info!(target: LOG_TARGET, bytes, "this leader's mqtt.sessions_memory_bytes is now the limit on sessions");
+        propose(&mqtt.kernel, Command::LimitSessions(LimitSessions { bytes })).await?;
+        tracing::info!(
+            target: LOG_TARGET, bytes,
+            "this leader's mqtt.sessions_memory_bytes is now the limit on sessions"
+        );
     }
     let mut owners = state.device_owners().into_iter();
-    if let Some(owner) = owners.find(|owner| hosted.devices.nodes.is_lost(hosted.term(), *owner)) {
+    if let Some(owner) = owners.find(|owner| mqtt.devices.nodes.is_lost(mqtt.kernel.term(), *owner)) {
         let epochs = state.device_epochs(owner, SESSIONS_PER_ENTRY_MAX);
         tracing::info!(
             target: LOG_TARGET,
@@ -126,29 +141,36 @@ async fn settle(hosted: &HostedGroup, edge: &Edge) -> Result<Duration, Ended> {
             connections = epochs.len(),
             "ending the device connections of a lost node"
         );
-        let silent_ms = hosted.devices.nodes.silence_of(owner).as_millis() as u64;
-        sessions::lose(hosted, &epochs, Some(UnixMillis(hosted.now().get().saturating_sub(silent_ms + 1))))
-            .await?;
+        let silent_ms = mqtt.devices.nodes.silence_of(owner).as_millis() as u64;
+        sessions::lose(
+            mqtt,
+            &epochs,
+            Some(UnixMillis(mqtt.kernel.now().get().saturating_sub(silent_ms + 1))),
+        )
+        .await?;
     }
-    let next_expiry = || state.next_device_expiry().filter(|_| hosted.may_expire_by_log_time());
-    if next_expiry().is_some_and(|at| at <= hosted.now()) {
-        propose(hosted, Command::ExpireDevices(ExpireDevices { max: SESSIONS_PER_ENTRY_MAX as u32 })).await?;
+    let next_expiry = || state.next_device_expiry().filter(|_| mqtt.kernel.may_expire_by_log_time());
+    if next_expiry().is_some_and(|at| at <= mqtt.kernel.now()) {
+        propose(&mqtt.kernel, Command::ExpireDevices(ExpireDevices { max: SESSIONS_PER_ENTRY_MAX as u32 }))
+            .await?;
     }
     // Without the users, every will would be dropped as unauthorized.
     if !guard.lets_everybody_in() && guard.changed().is_none() {
         return Ok(INTERVAL);
     }
-    let due = state.due_wills(hosted.now(), SESSIONS_PER_ENTRY_MAX);
+    let due = state.due_wills(mqtt.kernel.now(), SESSIONS_PER_ENTRY_MAX);
     if !due.is_empty() {
-        publish::publish_wills(hosted, guard, due).await?;
+        publish::publish_wills(mqtt, guard, due).await?;
     }
     let next = state.next_will().into_iter().chain(next_expiry()).min();
-    Ok(next.map_or(INTERVAL, |at| Duration::from_millis(at.saturating_ms_since(hosted.now())).min(INTERVAL)))
+    Ok(next.map_or(INTERVAL, |at| {
+        Duration::from_millis(at.saturating_ms_since(mqtt.kernel.now())).min(INTERVAL)
+    }))
 }
 
 /// If this fails or the leader changes, the leases expire by themselves.
-async fn release_orphans(hosted: &HostedGroup, edge: &Edge) {
-    let orphans = std::mem::take(&mut *hosted.devices.orphans.lock());
+async fn release_orphans(mqtt: &Mqtt, edge: &Edge) {
+    let orphans = std::mem::take(&mut *mqtt.devices.orphans.lock());
     for sessions in orphans.chunks(CALLS_AT_ONCE) {
         let releases = sessions.iter().map(async |session| {
             let client_id = lease_holder(&session.client_id, session.epoch);
@@ -163,12 +185,12 @@ async fn release_orphans(hosted: &HostedGroup, edge: &Edge) {
     }
 }
 
-async fn close_shares(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
-    for (number, consumer_group) in hosted.state.unused_shares(SESSIONS_PER_ENTRY_MAX) {
+async fn close_shares(kernel: &Kernel, edge: &Edge) -> Result<(), Ended> {
+    for (number, consumer_group) in kernel.state.unused_shares(SESSIONS_PER_ENTRY_MAX) {
         let (share, context) =
             (Share { consumer_group, number, ..Share::default() }, CallContext::internal(CALL_TIMEOUT));
         let cluster = edge.router().cluster(&context).await.map_err(ledgermq_edge::request::Refused::from)?;
-        let others: Vec<&GroupName> = cluster.groups.keys().filter(|group| **group != hosted.name).collect();
+        let others: Vec<&GroupName> = cluster.groups.keys().filter(|group| **group != kernel.name).collect();
         for group in others {
             match edge.mqtt().call_devices(group, &context, Request::CloseShare(share.clone())).await {
                 // A broker group below the feature level has no share.
@@ -176,7 +198,7 @@ async fn close_shares(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
                 _ => {}
             }
         }
-        bindings::close_share(hosted, &share).await?;
+        bindings::close_share(kernel, &share).await?;
     }
     Ok(())
 }
@@ -186,19 +208,19 @@ type Followed = BTreeMap<String, (Option<LogIndex>, u64)>;
 
 /// Follows bound topics that have grown, spread to another broker group, or were deleted or created again. Below the
 /// feature level of the directory, that needs asking every broker group each time.
-async fn refresh_streams(hosted: &HostedGroup, edge: &Edge, followed: &mut Followed) -> Result<(), Ended> {
-    let (context, known) = (&CallContext::internal(CALL_TIMEOUT), hosted.state.bindings());
-    if hosted.state.topic(DEFAULT_TOPIC).is_none() && hosted.state.device_stats().connected > 0 {
+async fn refresh_streams(mqtt: &Mqtt, edge: &Edge, followed: &mut Followed) -> Result<(), Ended> {
+    let (context, known) = (&CallContext::internal(CALL_TIMEOUT), mqtt.kernel.state.bindings());
+    if mqtt.kernel.state.topic(DEFAULT_TOPIC).is_none() && mqtt.kernel.state.device_stats().connected > 0 {
         edge.mqtt().bind_default_topic(context).await?;
     }
-    if !hosted.state.has_directory() {
-        return refresh(hosted, edge, known.topics.keys().cloned().collect(), None).await;
+    if !mqtt.kernel.state.has_directory() {
+        return refresh(mqtt, edge, known.topics.keys().cloned().collect(), None).await;
     }
     let cluster = edge.router().cluster(context).await.map_err(ledgermq_edge::request::Refused::from)?;
     followed.retain(|topic, _| known.topics.contains_key(topic));
     let mut changed = Vec::new();
     for (topic, binding) in &known.topics {
-        let listed = hosted.state.catalog_topic(topic).map(|(_, listed)| listed);
+        let listed = mqtt.kernel.state.catalog_topic(topic).map(|(_, listed)| listed);
         let versions = (listed.as_ref().map(|listed| listed.version), known.version);
         let is_gone = |group: &str| !cluster.groups.contains_key(group);
         if followed.get(topic) == Some(&versions)
@@ -211,7 +233,7 @@ async fn refresh_streams(hosted: &HostedGroup, edge: &Edge, followed: &mut Follo
             parts.filter_map(|part| Some(cluster.group_by_id(GroupId(part.group))?.name.to_string()));
         let groups = groups.chain(binding.streams.iter().map(|stream| stream.group.clone())).collect();
         changed.push(async move {
-            refresh(hosted, edge, vec![topic.clone()], Some(groups)).await.map(|()| (topic.clone(), versions))
+            refresh(mqtt, edge, vec![topic.clone()], Some(groups)).await.map(|()| (topic.clone(), versions))
         });
     }
     let results = join_all(changed).await;
@@ -221,7 +243,7 @@ async fn refresh_streams(hosted: &HostedGroup, edge: &Edge, followed: &mut Follo
 
 /// Gives the topics the streams of their queues in these broker groups, or in all.
 async fn refresh(
-    hosted: &HostedGroup,
+    mqtt: &Mqtt,
     edge: &Edge,
     topics: Vec<String>,
     groups: Option<Vec<String>>,
@@ -234,9 +256,9 @@ async fn refresh(
     for topic in topics {
         let parts = all.iter().filter(|part| part.topic == topic).cloned().collect();
         let command =
-            BindTopic { topic: topic.clone(), home: hosted.name.to_string(), parts, is_refresh: true };
-        if command.applied_to(&hosted.state.bindings(), hosted.now()).is_some() {
-            let set = bindings::set_streams(hosted, command).await;
+            BindTopic { topic: topic.clone(), home: mqtt.kernel.name.to_string(), parts, is_refresh: true };
+        if command.applied_to(&mqtt.kernel.state.bindings(), mqtt.kernel.now()).is_some() {
+            let set = bindings::set_streams(mqtt, command).await;
             if let Err(Ended::Refused(refused)) = &set {
                 tracing::warn!(target: LOG_TARGET, topic, %refused, "subscribers cannot read the new queues");
             }

@@ -22,12 +22,13 @@ use ledgermq_edge::request::{CallContext, Refused, topic_not_found};
 use ledgermq_records::{Batch, BatchBuilder, Codec, HEADER_BYTES};
 use ledgermq_state::{Isolation, Span, SpanContent, SpanMarker, TopicId, TopicView};
 
-use super::watchers::QueueWatch;
-use super::{queue_bounds, timestamp};
-use crate::hosted_group::{Ended, HostedGroup};
-use crate::long_poll::{self, LongPoll};
-use crate::records::{read_batch, read_record};
-use crate::{offsets, topic_config};
+use super::{RecordBatches, queue_bounds, timestamp};
+use crate::kernel::errors::Ended;
+use crate::kernel::long_poll::{self, LongPoll};
+use crate::kernel::queue_watchers::QueueWatch;
+use crate::kernel::records::{read_batch, read_record};
+use crate::kernel::{Kernel, leadership};
+use crate::topics::topic_config;
 
 const RESPONSE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Index entries that one fetch examines in one queue.
@@ -56,20 +57,20 @@ struct Selection<'a> {
 }
 
 struct Fetching<'a> {
-    hosted: &'a HostedGroup,
+    record_batches: &'a RecordBatches,
     context: &'a CallContext,
     request: &'a Fetch,
     topics: Vec<Result<Arc<TopicView>, Refused>>,
 }
 
 pub(super) async fn fetch(
-    hosted: &HostedGroup,
+    record_batches: &RecordBatches,
     context: &CallContext,
     request: &Fetch,
 ) -> Result<Vec<Result<FetchedQueue, Refused>>, Ended> {
-    let mut fetching = Fetching::new(hosted, context, request);
+    let mut fetching = Fetching::new(record_batches, context, request);
     let ends = request.poll_until.min(long_poll::end_before(context.deadline));
-    let mut poll = LongPoll::new(hosted, ends, None::<QueueWatch>);
+    let mut poll = LongPoll::new(&record_batches.kernel, ends, None::<QueueWatch>);
     let (mut selected, mut granted, mut is_confirmed) = (Vec::new(), None, false);
     let has_failed = |selected: &[Result<Selection<'_>, Refused>]| {
         selected.iter().any(|of| !of.as_ref().is_ok_and(|of| !of.is_out_of_range))
@@ -80,8 +81,8 @@ pub(super) async fn fetch(
         selected = fetching.select(granted.take());
         if has_failed(&selected) && !std::mem::replace(&mut is_confirmed, true) {
             selected.clear();
-            Box::pin(offsets::barrier(hosted)).await?;
-            fetching = Fetching::new(hosted, context, request);
+            Box::pin(leadership::barrier(&record_batches.kernel)).await?;
+            fetching = Fetching::new(record_batches, context, request);
             selected = fetching.select(None);
         }
         let bytes: u64 = selected.iter().flatten().map(|of| of.bytes).sum();
@@ -90,7 +91,7 @@ pub(super) async fn fetch(
             break;
         }
         if poll.wakeup.is_none() {
-            poll.wakeup = Some(hosted.waiters.watch_queues(fetching.queues())?);
+            poll.wakeup = Some(record_batches.kernel.waiters.watch_queues(fetching.queues())?);
             poll.check_again_now();
         } else if let Some(index) = selected.iter().position(|of| of.as_ref().is_ok_and(|of| of.is_throttled))
         {
@@ -98,15 +99,16 @@ pub(super) async fn fetch(
                 break;
             }
             let consumer = fetching.consumer(&request.queues[index]);
-            granted =
-                Box::pin(poll.wait_for(ends, hosted.quotas.grant(&consumer))).await?.map(|of| (index, of));
+            granted = Box::pin(poll.wait_for(ends, record_batches.kernel.quotas.grant(&consumer)))
+                .await?
+                .map(|of| (index, of));
             poll.check_again_now();
         }
     }
 
     let loading = {
         let spans = selected.iter().flatten().flat_map(|of| &of.spans).filter(|span| span.record_bytes > 0);
-        hosted.load(spans.map(|span| (span.physical, span.record_bytes)))
+        record_batches.kernel.load(spans.map(|span| (span.physical, span.record_bytes)))
     };
     loading.await;
     let (mut results, mut total) = (Vec::with_capacity(selected.len()), 0);
@@ -118,15 +120,19 @@ pub(super) async fn fetch(
 }
 
 impl<'a> Fetching<'a> {
-    fn new(hosted: &'a HostedGroup, context: &'a CallContext, request: &'a Fetch) -> Self {
+    fn new(record_batches: &'a RecordBatches, context: &'a CallContext, request: &'a Fetch) -> Self {
         let topics = request.queues.chunk_by(|a, b| a.topic == b.topic).flat_map(|of_topic| {
             let name = of_topic[0].topic.as_str();
-            let topic = hosted.state.topic(name).ok_or_else(|| topic_not_found(name)).and_then(|topic| {
-                topic_config::check_receive(name, &topic.config, topic.revoked_perm).map(|()| Arc::new(topic))
-            });
+            let topic =
+                record_batches.kernel.state.topic(name).ok_or_else(|| topic_not_found(name)).and_then(
+                    |topic| {
+                        topic_config::check_receive(name, &topic.config, topic.revoked_perm)
+                            .map(|()| Arc::new(topic))
+                    },
+                );
             std::iter::repeat_n(topic, of_topic.len())
         });
-        Self { hosted, context, request, topics: topics.collect() }
+        Self { record_batches, context, request, topics: topics.collect() }
     }
 
     fn queues(&self) -> impl Iterator<Item = (TopicId, QueueId)> {
@@ -150,7 +156,7 @@ impl<'a> Fetching<'a> {
         let queues = self.topics.iter().zip(&self.request.queues).enumerate();
         let selected = queues.map(|(index, (topic, queue))| {
             let topic = topic.as_ref().map_err(Refused::clone)?;
-            let bounds = queue_bounds(self.hosted, topic, queue.queue)?;
+            let bounds = queue_bounds(&self.record_batches.kernel, topic, queue.queue)?;
             let is_out_of_range = !(bounds.start..=bounds.end).contains(&queue.offset);
             let mut selection = Selection {
                 topic: topic.id,
@@ -162,7 +168,8 @@ impl<'a> Fetching<'a> {
             let end = if self.request.read_committed { bounds.stable_end } else { bounds.end };
             if !is_out_of_range && queue.offset < end {
                 let waited = granted.take_if(|(of, _)| *of == index).map(|(_, grant)| grant);
-                selection.grant = waited.or_else(|| self.hosted.quotas.try_grant(&self.consumer(queue)));
+                selection.grant =
+                    waited.or_else(|| self.record_batches.kernel.quotas.try_grant(&self.consumer(queue)));
                 selection.is_throttled = selection.grant.is_none();
                 self.select_spans(topic.id, queue, end.get(), total, &mut selection);
                 total += selection.bytes;
@@ -186,10 +193,16 @@ impl<'a> Fetching<'a> {
         let budget = self.budget(queue, total);
         let (mut at, mut step, mut examined) = (queue.offset.get(), 16, 0);
         while at < end && examined < SPANS_MAX {
-            let (spans, next) = self.hosted.state.spans(topic, queue.queue, at..end, step, isolation);
+            let (spans, next) =
+                self.record_batches.kernel.state.spans(topic, queue.queue, at..end, step, isolation);
             // Messages that have expired meanwhile are not a gap: the next fetch is out of range.
-            let has_expired =
-                || self.hosted.state.queue_bounds(topic, queue.queue).is_none_or(|now| now.start > at);
+            let has_expired = || {
+                self.record_batches
+                    .kernel
+                    .state
+                    .queue_bounds(topic, queue.queue)
+                    .is_none_or(|now| now.start > at)
+            };
             if next <= at || (spans.first().is_none_or(|first| first.first > at) && has_expired()) {
                 return;
             }
@@ -230,7 +243,7 @@ impl<'a> Fetching<'a> {
             if output.bytes() >= budget && *total + output.bytes() > 0 {
                 break;
             }
-            match output.add(self.hosted, span) {
+            match output.add(&self.record_batches.kernel, span) {
                 Ok(true) => {}
                 Err(error) if output.bytes() == 0 => return Err(error),
                 Ok(false) | Err(_) => break,
@@ -244,8 +257,8 @@ impl<'a> Fetching<'a> {
         *total += amount.bytes;
         if amount.messages > 0 {
             let (messages, bytes) = (amount.messages as usize, amount.bytes as usize);
-            self.hosted.metrics.messages_out(queue.topic.as_str(), "", messages, bytes);
-            self.hosted.history.count_fetched(topic, messages, bytes);
+            self.record_batches.kernel.metrics.messages_out(queue.topic.as_str(), "", messages, bytes);
+            self.record_batches.history.count_fetched(topic, messages, bytes);
         }
         if let Some(grant) = grant {
             grant.settle_amount(amount);
@@ -271,10 +284,10 @@ impl Output {
     }
 
     /// Returns `false` if the record was released after it was selected.
-    fn add(&mut self, hosted: &HostedGroup, span: &Span) -> Result<bool, Refused> {
+    fn add(&mut self, kernel: &Kernel, span: &Span) -> Result<bool, Refused> {
         let (base_offset, batch) = match span.content {
-            SpanContent::Single => return self.add_single(hosted, span),
-            SpanContent::Batch { .. } => match read_batch(hosted, span.physical, span.record_bytes)? {
+            SpanContent::Single => return self.add_single(kernel, span),
+            SpanContent::Batch { .. } => match read_batch(kernel, span.physical, span.record_bytes)? {
                 Some(record) => (record.base_offset(span), record.batch),
                 None => return Ok(false),
             },
@@ -288,8 +301,8 @@ impl Output {
         Ok(true)
     }
 
-    fn add_single(&mut self, hosted: &HostedGroup, span: &Span) -> Result<bool, Refused> {
-        let stored = span.entries().next().map(|(_, entry)| read_record(hosted, entry)).transpose()?;
+    fn add_single(&mut self, kernel: &Kernel, span: &Span) -> Result<bool, Refused> {
+        let stored = span.entries().next().map(|(_, entry)| read_record(kernel, entry)).transpose()?;
         let Some(stored) = stored.flatten() else { return Ok(false) };
         let is_full = |(base, builder): &(u64, BatchBuilder)| {
             builder.bytes() > ENCODED_BYTES_MAX || i32::try_from(span.first - base).is_err()

@@ -18,11 +18,11 @@ use ledgermq_records::record_key;
 use ledgermq_state::{FoundRecord, IndexEntry, StoredMessage, TopicView, Visibility};
 use tokio::time::Instant;
 
-use crate::delivery::{Delivery, delivered};
-use crate::hosted_group::HostedGroup;
-use crate::message_query::read_found;
-use crate::records::{is_batch, open_batch, read_record};
-use crate::topic_config;
+use crate::kernel::Kernel;
+use crate::kernel::delivered::{DeliveryInfo, delivered};
+use crate::kernel::records::{is_batch, open_batch, read_record};
+use crate::messages::message_query::read_found;
+use crate::topics::topic_config;
 
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -34,73 +34,69 @@ struct Candidate {
 }
 
 struct Lookup<'a> {
-    hosted: &'a HostedGroup,
+    kernel: &'a Kernel,
     topic: &'a TopicView,
     key: &'a [u8],
     ends: Instant,
     failed_reads: u64,
 }
 
-pub(super) async fn latest(hosted: &HostedGroup, name: &TopicName, key: &[u8]) -> Result<Pulled, Refused> {
-    let topic = &hosted.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?;
+pub(super) async fn latest(kernel: &Kernel, name: &TopicName, key: &[u8]) -> Result<Pulled, Refused> {
+    let topic = &kernel.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?;
     topic_config::check_receive(&topic.name, &topic.config, topic.revoked_perm)?;
     if topic.settings.message_type != MessageType::Normal || topic.takes(MessageType::Delay) {
         let message =
             format!("topic {name} has other messages than NORMAL ones, so it cannot be read by key");
         return Err(Refused::new(Code::MessagePropertyConflictWithType, message));
     }
-    let lookup = Lookup::new(hosted, topic, key);
+    let lookup = Lookup::new(kernel, topic, key);
     let message = loop {
         // A record that is relocated during the search may be missed at both of its places.
-        let relocated = || hosted.state.addresses_version();
+        let relocated = || kernel.state.addresses_version();
         let (before, sent) = (relocated(), lookup.search(false).await?);
         let found = if sent.is_some() { sent } else { lookup.search(true).await? };
-        let stored = found.map(|found| read_record(hosted, found.entry)).transpose()?.flatten();
+        let stored = found.map(|found| read_record(kernel, found.entry)).transpose()?.flatten();
         lookup.check_kept()?;
         if (sent.is_some() && stored.is_some()) || relocated() == before {
             break found.zip(stored);
         }
         lookup.pause().await?;
     };
-    Ok(pulled(hosted, name, message))
+    Ok(pulled(kernel, name, message))
 }
 
 /// Returns one message without its body for each queue in which the key has a value, or may get one by a commit.
-pub(super) async fn of_each_queue(
-    hosted: &HostedGroup,
-    name: &TopicName,
-    key: &[u8],
-) -> Result<Pulled, Refused> {
-    let topic = &hosted.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?;
-    let lookup = Lookup::new(hosted, topic, key);
+pub(super) async fn of_each_queue(kernel: &Kernel, name: &TopicName, key: &[u8]) -> Result<Pulled, Refused> {
+    let topic = &kernel.state.topic(name.as_str()).ok_or_else(|| topic_not_found(name.as_str()))?;
+    let lookup = Lookup::new(kernel, topic, key);
     loop {
-        let relocated = || hosted.state.addresses_version();
+        let relocated = || kernel.state.addresses_version();
         let (before, mut values) = (relocated(), BTreeMap::new());
         for found in lookup.search_each_queue().await? {
-            if let Some(stored) = read_record(hosted, found.entry)?.filter(|of| !of.properties.is_body_null) {
+            if let Some(stored) = read_record(kernel, found.entry)?.filter(|of| !of.properties.is_body_null) {
                 values.insert(found.queue, (found, StoredMessage { body: Bytes::new(), ..stored }));
             }
         }
         lookup.check_kept()?;
         if relocated() == before {
-            return Ok(pulled(hosted, name, values.into_values()));
+            return Ok(pulled(kernel, name, values.into_values()));
         }
         lookup.pause().await?;
     }
 }
 
 fn pulled(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     name: &TopicName,
     found: impl IntoIterator<Item = (Candidate, StoredMessage)>,
 ) -> Pulled {
     let messages = found.into_iter().map(|(Candidate { queue, offset, entry }, stored)| {
-        let delivery = Delivery {
+        let delivery = DeliveryInfo {
             topic: name,
             queue,
             offset: Some(offset),
             stored_at: entry.stored_at,
-            store_host: &hosted.settings.store_host,
+            store_host: &kernel.settings.store_host,
             attempt: 1,
             lease: None,
             transaction: None,
@@ -112,21 +108,21 @@ fn pulled(
 }
 
 impl<'a> Lookup<'a> {
-    fn new(hosted: &'a HostedGroup, topic: &'a TopicView, key: &'a [u8]) -> Self {
-        let failed_reads = hosted.state.kept_store().map_or(0, |store| store.failed_reads());
-        Self { hosted, topic, key, ends: Instant::now() + SEARCH_TIME_MAX, failed_reads }
+    fn new(kernel: &'a Kernel, topic: &'a TopicView, key: &'a [u8]) -> Self {
+        let failed_reads = kernel.state.kept_store().map_or(0, |store| store.failed_reads());
+        Self { kernel, topic, key, ends: Instant::now() + SEARCH_TIME_MAX, failed_reads }
     }
 
     /// A message whose place could not be read would count as removed.
     fn check_kept(&self) -> Result<(), Refused> {
-        let failed = self.hosted.state.kept_store().filter(|store| store.failed_reads() != self.failed_reads);
+        let failed = self.kernel.state.kept_store().filter(|store| store.failed_reads() != self.failed_reads);
         let damage = failed.and_then(|store| store.damage());
         damage.map_or(Ok(()), |damage| Err(Refused::new(Code::InternalServerError, damage.to_string())))
     }
 
     /// Returns the last committed message with the key in each queue, and those that are not committed yet.
     async fn search_each_queue(&self) -> Result<Vec<Candidate>, Refused> {
-        let (state, topic) = (&self.hosted.state, self.topic.id);
+        let (state, topic) = (&self.kernel.state, self.topic.id);
         let (mut committed, mut uncommitted) = (BTreeMap::<QueueId, Candidate>::new(), Vec::new());
         let mut undecided: BTreeSet<_> = (0..self.topic.settings.queues).map(QueueId).collect();
         for is_relocated in [false, true] {
@@ -135,7 +131,7 @@ impl<'a> Lookup<'a> {
                 let records = state.search_record_key(topic, self.key, is_relocated, before, 256);
                 let Some(last) = records.last() else { break };
                 before = last.physical;
-                let loading = self.hosted.load(records.iter().map(|of| (of.physical, of.record_bytes)));
+                let loading = self.kernel.load(records.iter().map(|of| (of.physical, of.record_bytes)));
                 loading.await;
                 for record in records {
                     self.pause().await?;
@@ -163,13 +159,13 @@ impl<'a> Lookup<'a> {
     }
 
     async fn search(&self, is_relocated: bool) -> Result<Option<Candidate>, Refused> {
-        let (state, topic) = (&self.hosted.state, self.topic.id);
+        let (state, topic) = (&self.kernel.state, self.topic.id);
         let (mut best, mut before, mut step) = (None::<Candidate>, PhysicalOffset(u64::MAX), 4);
         loop {
             let records = state.search_record_key(topic, self.key, is_relocated, before, step);
             let Some(last) = records.last() else { return Ok(best) };
             (before, step) = (last.physical, (step * 4).min(1_024));
-            let loading = self.hosted.load(records.iter().map(|of| (of.physical, of.record_bytes)));
+            let loading = self.kernel.load(records.iter().map(|of| (of.physical, of.record_bytes)));
             loading.await;
             for record in records {
                 let Some((queue, addresses)) = self.messages_in(record)? else { continue };
@@ -190,8 +186,8 @@ impl<'a> Lookup<'a> {
 
     /// The queue of a record and the addresses of its messages with the key, last first; `None` if it has none.
     fn messages_in(&self, record: FoundRecord) -> Result<Option<(QueueId, Vec<PhysicalOffset>)>, Refused> {
-        let found = if is_batch(self.hosted, record)? {
-            open_batch(self.hosted, record.physical, record.record_bytes)?.map(|batch| {
+        let found = if is_batch(self.kernel, record)? {
+            open_batch(self.kernel, record.physical, record.record_bytes)?.map(|batch| {
                 let has_key =
                     |position: &u32| batch.record(*position).is_some_and(|of| of.key == Some(self.key));
                 let positions = (0..batch.count()).rev().filter(has_key);
@@ -199,7 +195,7 @@ impl<'a> Lookup<'a> {
                 (batch.topic, batch.queue, addresses.collect())
             })
         } else {
-            let stored = read_found(self.hosted, record)?;
+            let stored = read_found(self.kernel, record)?;
             let stored = stored.filter(|stored| record_key(&stored.properties).as_deref() == Some(self.key));
             stored.map(|stored| (stored.topic, stored.queue, vec![record.physical]))
         };

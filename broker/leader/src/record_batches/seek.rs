@@ -14,8 +14,8 @@ use ledgermq_edge::request::{Refused, topic_not_found};
 use ledgermq_state::{Span, SpanContent, TopicId};
 
 use super::{queue_bounds, timestamp};
-use crate::hosted_group::HostedGroup;
-use crate::records::{open_batch, read_record};
+use crate::kernel::Kernel;
+use crate::kernel::records::{open_batch, read_record};
 
 /// After so many index entries the search returns the next one, which is too early and therefore skips nothing.
 const SPANS_MAX: usize = 10_000;
@@ -24,32 +24,32 @@ const SPANS_MAX: usize = 10_000;
 type Found = (u64, i64);
 
 pub(super) async fn seek(
-    hosted: &HostedGroup,
+    kernel: &Kernel,
     seeks: &[Seek],
     read_committed: bool,
 ) -> Vec<Result<Position, Refused>> {
     let mut results = Vec::with_capacity(seeks.len());
     for seek in seeks {
-        results.push(position(hosted, seek, read_committed));
+        results.push(position(kernel, seek, read_committed));
         tokio::task::consume_budget().await;
     }
     results
 }
 
-fn position(hosted: &HostedGroup, seek: &Seek, read_committed: bool) -> Result<Position, Refused> {
+fn position(kernel: &Kernel, seek: &Seek, read_committed: bool) -> Result<Position, Refused> {
     let topic =
-        hosted.state.topic(seek.topic.as_str()).ok_or_else(|| topic_not_found(seek.topic.as_str()))?;
-    let bounds = queue_bounds(hosted, &topic, seek.queue)?;
+        kernel.state.topic(seek.topic.as_str()).ok_or_else(|| topic_not_found(seek.topic.as_str()))?;
+    let bounds = queue_bounds(kernel, &topic, seek.queue)?;
     let end = if read_committed { bounds.stable_end } else { bounds.end };
     let (queue, offsets) = (
-        Queue { hosted, topic: topic.id, config: &topic.config, id: seek.queue },
+        Queue { kernel, topic: topic.id, config: &topic.config, id: seek.queue },
         bounds.start.get()..end.get(),
     );
     let found = match seek.target {
         SeekTarget::Start => return Ok(Position { bounds, offset: Some(bounds.start), timestamp: None }),
         SeekTarget::End => return Ok(Position { bounds, offset: Some(end), timestamp: None }),
         SeekTarget::HistoryEnd(seen) => {
-            let end = hosted.state.history_end(topic.id, seek.queue, seen, leader_epoch::of(hosted.term()));
+            let end = kernel.state.history_end(topic.id, seek.queue, seen, leader_epoch::of(kernel.term()));
             return Ok(Position { bounds, offset: end.map(QueueOffset), timestamp: None });
         }
         SeekTarget::Timestamp(timestamp) => queue.first_at(offsets, timestamp)?,
@@ -60,7 +60,7 @@ fn position(hosted: &HostedGroup, seek: &Seek, read_committed: bool) -> Result<P
 }
 
 struct Queue<'a> {
-    hosted: &'a HostedGroup,
+    kernel: &'a Kernel,
     topic: TopicId,
     config: &'a TopicConfig,
     id: QueueId,
@@ -70,7 +70,7 @@ impl Queue<'_> {
     fn first_at(&self, mut offsets: Range<u64>, timestamp: i64) -> Result<Option<Found>, Refused> {
         let mut examined = 0;
         while let Some(span) =
-            self.hosted.state.first_span_reaching(self.topic, self.id, offsets.clone(), timestamp)
+            self.kernel.state.first_span_reaching(self.topic, self.id, offsets.clone(), timestamp)
         {
             examined += 1;
             let found =
@@ -84,7 +84,7 @@ impl Queue<'_> {
     }
 
     fn latest(&self, offsets: Range<u64>) -> Result<Option<Found>, Refused> {
-        let state = &self.hosted.state;
+        let state = &self.kernel.state;
         let Some(greatest) = state.max_timestamp(self.topic, self.id, offsets.clone()) else {
             return Ok(None);
         };
@@ -100,11 +100,11 @@ impl Queue<'_> {
     fn timestamps(&self, span: &Span) -> Result<Vec<Found>, Refused> {
         let Some((_, first)) = span.entries().next() else { return Ok(Vec::new()) };
         if span.content == SpanContent::Single {
-            let stored = read_record(self.hosted, first)?;
+            let stored = read_record(self.kernel, first)?;
             let at = stored.map(|stored| timestamp::of_single(self.config, stored.born_at, span.stored_at));
             return Ok(Vec::from_iter(at.map(|at| (span.first, at.get().cast_signed()))));
         }
-        let Some(batch) = open_batch(self.hosted, span.physical, span.record_bytes)? else {
+        let Some(batch) = open_batch(self.kernel, span.physical, span.record_bytes)? else {
             return Ok(Vec::new());
         };
         let positions = (span.first..span.end()).zip(span.position()..);

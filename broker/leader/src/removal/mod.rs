@@ -10,7 +10,6 @@
 
 mod survey;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -25,47 +24,53 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::removal_step::{ChangeLayout, Kind};
 use ledgermq_proto::admin::{self as wire, GroupState};
-use ledgermq_state::{AdvanceRemoval, Answer, Command, MessageType, RemovalStage, TopicId};
+use ledgermq_state::{AdvanceRemoval, Answer, Command, MessageType, RemovalStage};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::growth;
-use super::hosted_group::{Ended, HostedGroup, unexpected};
-use super::offsets::barrier;
+use crate::growth::{self, Resizer};
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::leadership::barrier;
+use crate::produce::Producers;
 
 const LOG_TARGET: &str = log_target!("removal");
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-const PARTITION_WRITE_COUNTS_FOR: Duration = Duration::from_secs(600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// RocketMQ's clients refresh their routes every 30 s, from a node whose own copy may be as old.
 const ROUTES_KNOWN_AFTER_MS: u64 = 65_000;
+
+pub(crate) struct Remover {
+    kernel: Arc<Kernel>,
+    producers: Arc<Producers>,
+    resizer: Arc<Resizer>,
+    surveys: Surveys,
+}
+
+impl Remover {
+    pub(crate) fn new(kernel: &Arc<Kernel>, producers: &Arc<Producers>, resizer: &Arc<Resizer>) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            producers: Arc::clone(producers),
+            resizer: Arc::clone(resizer),
+            surveys: Surveys::default(),
+        })
+    }
+}
 
 type Surveyed = Result<wire::GroupRemoval, Ended>;
 
 /// Requests that wait for a survey. It calls other broker groups, which only [`leave_cluster`] can.
 #[derive(Default)]
-pub(super) struct Surveys {
+struct Surveys {
     waiting: Mutex<Vec<oneshot::Sender<Surveyed>>>,
     has_work: Arc<Notify>,
-    /// When this node last took a batch that a Kafka client built. The log does not know a producer without idempotence.
-    partition_writes: Mutex<BTreeMap<TopicId, Instant>>,
 }
 
 impl Surveys {
-    pub(super) fn note_partition_write(&self, topic: TopicId) {
-        let mut writes = self.partition_writes.lock();
-        if writes.insert(topic, Instant::now()).is_none() && writes.len().is_power_of_two() {
-            writes.retain(|_, at| at.elapsed() < PARTITION_WRITE_COUNTS_FOR);
-        }
-    }
-
-    fn has_partition_writes(&self, topic: TopicId) -> bool {
-        self.partition_writes.lock().get(&topic).is_some_and(|at| at.elapsed() < PARTITION_WRITE_COUNTS_FOR)
-    }
-
     async fn next(&self) -> Surveyed {
         let (sender, result) = oneshot::channel();
         self.waiting.lock().push(sender);
@@ -74,17 +79,19 @@ impl Surveys {
     }
 }
 
-pub(super) async fn execute(
-    hosted: &HostedGroup,
+pub(crate) async fn execute(
+    remover: &Remover,
     step: &wire::RemovalStep,
 ) -> Result<wire::RemovalStepResult, Ended> {
-    barrier(hosted).await?;
+    barrier(&remover.kernel).await?;
     let mut result = wire::RemovalStepResult::default();
     match &step.kind {
-        Some(Kind::Show(_)) => result.removal = Some(hosted.surveys.next().await?),
-        Some(Kind::Change(request)) => result.removal = Some(change(hosted, request).await?),
-        Some(Kind::FindReaders(request)) => result.readers = survey::find_readers(hosted, request).await,
-        Some(Kind::ChangeLayout(request)) => growth::change_layout(hosted, request).await?,
+        Some(Kind::Show(_)) => result.removal = Some(remover.surveys.next().await?),
+        Some(Kind::Change(request)) => result.removal = Some(change(remover, request).await?),
+        Some(Kind::FindReaders(request)) => {
+            result.readers = survey::find_readers(&remover.kernel, request).await
+        }
+        Some(Kind::ChangeLayout(request)) => growth::change_layout(&remover.resizer, request).await?,
         None => {
             return Err(Refused::new(
                 Code::NotImplemented,
@@ -96,20 +103,21 @@ pub(super) async fn execute(
     Ok(result)
 }
 
-async fn change(hosted: &HostedGroup, request: &wire::RemoveGroupRequest) -> Surveyed {
+async fn change(remover: &Remover, request: &wire::RemoveGroupRequest) -> Surveyed {
     let reject = |why: String| {
-        Err(Refused::new(Code::PreconditionFailed, format!("broker group {} {why}", hosted.name)).into())
+        Err(Refused::new(Code::PreconditionFailed, format!("broker group {} {why}", remover.kernel.name))
+            .into())
     };
-    let (mut removal, before) = (wire::GroupRemoval::default(), hosted.state.removal());
+    let (mut removal, before) = (wire::GroupRemoval::default(), remover.kernel.state.removal());
     if request.cancel {
-        advance(hosted, RemovalStage::Returning, 0).await?;
-        if hosted.state.removal().stage == RemovalStage::Finishing {
+        advance(remover, RemovalStage::Returning, 0).await?;
+        if remover.kernel.state.removal().stage == RemovalStage::Finishing {
             return reject("has left the cluster already; add a new group instead".to_owned());
         }
     } else if before.stage == RemovalStage::Returning {
         return reject("is returning from a cancelled removal; retry when it is active".to_owned());
     } else {
-        removal = hosted.surveys.next().await?;
+        removal = remover.surveys.next().await?;
         if let Some(of) = removal.obstacles.iter().find(|of| of.is_blocking) {
             let topic = if of.topic.is_empty() {
                 String::new()
@@ -120,103 +128,111 @@ async fn change(hosted: &HostedGroup, request: &wire::RemoveGroupRequest) -> Sur
         }
         let default =
             if before.stage == RemovalStage::Active { MESSAGE_ID_WINDOW_MS } else { before.retry_window_ms };
-        advance(hosted, RemovalStage::Closing, request.retry_window_ms.unwrap_or(default)).await?;
+        advance(remover, RemovalStage::Closing, request.retry_window_ms.unwrap_or(default)).await?;
     }
-    Ok(wire::GroupRemoval { stage: name_of(hosted.state.removal().stage), ..removal })
+    Ok(wire::GroupRemoval { stage: name_of(remover.kernel.state.removal().stage), ..removal })
 }
 
 /// Runs for as long as the broker group is open.
-pub async fn leave_cluster(hosted: Weak<HostedGroup>, edge: Edge) {
-    while let Some(hosted) = hosted.upgrade() {
-        let (began, has_work) = (Instant::now(), Arc::clone(&hosted.surveys.has_work));
-        let waiting = std::mem::take(&mut *hosted.surveys.waiting.lock());
+pub(crate) async fn leave_cluster(remover: Weak<Remover>, edge: Edge) {
+    while let Some(remover) = remover.upgrade() {
+        let (began, has_work) = (Instant::now(), Arc::clone(&remover.surveys.has_work));
+        let waiting = std::mem::take(&mut *remover.surveys.waiting.lock());
         if !waiting.is_empty() {
-            let found = survey::survey(&hosted, &edge).await;
+            let found = survey::survey(&remover, &edge).await;
             waiting.into_iter().for_each(|sender| drop(sender.send(found.clone())));
         }
-        let is_leaving =
-            hosted.state.removal().stage != RemovalStage::Active && !edge.topology().is_removed(&hosted.name);
+        let is_leaving = remover.kernel.state.removal().stage != RemovalStage::Active
+            && !edge.topology().is_removed(&remover.kernel.name);
         let mut pause = IDLE_INTERVAL;
-        if is_leaving && hosted.leads() {
-            match step(&hosted, &edge).await {
+        if is_leaving && remover.kernel.leads() {
+            match step(&remover, &edge).await {
                 // Many topics make a pass long, and it must not take a core.
                 Ok(()) => pause = INTERVAL + 4 * began.elapsed(),
                 Err(why) => {
-                    tracing::warn!(target: LOG_TARGET, group = %hosted.name, ?why, "a step of the removal failed; will retry")
+                    tracing::warn!(
+                        target: LOG_TARGET, group = %remover.kernel.name, ?why,
+                        "a step of the removal failed; will retry"
+                    )
                 }
             }
         }
-        drop(hosted);
+        drop(remover);
         let _ = timeout(pause, has_work.notified()).await;
     }
 }
 
-async fn step(hosted: &HostedGroup, edge: &Edge) -> Result<(), Ended> {
-    barrier(hosted).await?;
-    let removal = hosted.state.removal();
+async fn step(remover: &Remover, edge: &Edge) -> Result<(), Ended> {
+    barrier(&remover.kernel).await?;
+    let removal = remover.kernel.state.removal();
     let next = match removal.stage {
         RemovalStage::Closing => {
-            mark(hosted, edge, GroupState::Draining).await?;
-            let is_due = change_layouts(hosted, edge, false).await?
-                && hosted.now().saturating_ms_since(removal.since)
+            mark(&remover.kernel, edge, GroupState::Draining).await?;
+            let is_due = change_layouts(&remover.kernel, edge, false).await?
+                && remover.kernel.now().saturating_ms_since(removal.since)
                     >= ROUTES_KNOWN_AFTER_MS.min(removal.retry_window_ms)
-                && !survey::survey(hosted, edge).await?.obstacles.iter().any(|of| of.is_blocking);
+                && !survey::survey(remover, edge).await?.obstacles.iter().any(|of| of.is_blocking);
             is_due.then_some(RemovalStage::Closed)
         }
         RemovalStage::Closed => {
-            survey::survey(hosted, edge).await?.obstacles.is_empty().then_some(RemovalStage::Finishing)
+            survey::survey(remover, edge).await?.obstacles.is_empty().then_some(RemovalStage::Finishing)
         }
         RemovalStage::Finishing => {
             // A recovered home group may have lost the first mark.
-            mark(hosted, edge, GroupState::Draining).await?;
-            return mark(hosted, edge, GroupState::Drained).await;
+            mark(&remover.kernel, edge, GroupState::Draining).await?;
+            return mark(&remover.kernel, edge, GroupState::Drained).await;
         }
-        RemovalStage::Returning if change_layouts(hosted, edge, true).await? => {
-            mark(hosted, edge, GroupState::Active).await?;
+        RemovalStage::Returning if change_layouts(&remover.kernel, edge, true).await? => {
+            mark(&remover.kernel, edge, GroupState::Active).await?;
             Some(RemovalStage::Active)
         }
         RemovalStage::Returning | RemovalStage::Active => None,
     };
     match next {
-        Some(next) => advance(hosted, next, 0).await,
+        Some(next) => advance(remover, next, 0).await,
         None => Ok(()),
     }
 }
 
-async fn mark(hosted: &HostedGroup, edge: &Edge, state: GroupState) -> Result<(), Ended> {
-    edge.metadata().set_group_state(&context(), &hosted.name, state).await?;
+async fn mark(kernel: &Kernel, edge: &Edge, state: GroupState) -> Result<(), Ended> {
+    edge.metadata().set_group_state(&context(), &kernel.name, state).await?;
     Ok(())
 }
 
-async fn advance(hosted: &HostedGroup, stage: RemovalStage, retry_window_ms: u64) -> Result<(), Ended> {
+async fn advance(remover: &Remover, stage: RemovalStage, retry_window_ms: u64) -> Result<(), Ended> {
     let command = Command::AdvanceRemoval(AdvanceRemoval { stage, retry_window_ms });
-    match hosted.propose(command.encode(hosted.now())).await? {
-        Answer::Noted => hosted.topics_changed(),
+    match remover.kernel.propose(command.encode(remover.kernel.now())).await? {
+        Answer::Noted => remover.kernel.topics_changed(),
         other => return Err(unexpected("AdvanceRemoval", &other)),
     }
-    tracing::info!(target: LOG_TARGET, group = %hosted.name, stage = name_of(hosted.state.removal().stage), "the removal of the broker group advanced");
-    hosted.surveys.has_work.notify_one();
+    tracing::info!(
+        target: LOG_TARGET,
+        group = %remover.kernel.name,
+        stage = name_of(remover.kernel.state.removal().stage),
+        "the removal of the broker group advanced"
+    );
+    remover.surveys.has_work.notify_one();
     Ok(())
 }
 
 /// Returns whether this broker group is in the layouts of all its FIFO topics, or in none.
-async fn change_layouts(hosted: &HostedGroup, edge: &Edge, is_wanted: bool) -> Result<bool, Ended> {
+async fn change_layouts(kernel: &Kernel, edge: &Edge, is_wanted: bool) -> Result<bool, Ended> {
     let mut is_done = true;
-    for topic in hosted.state.each_topic() {
+    for topic in kernel.state.each_topic() {
         tokio::task::consume_budget().await;
         if topic.settings.message_type != MessageType::Fifo {
             continue;
         }
         let layout = topic.placement.as_ref().map(|placement| &placement.layout);
-        if layout.is_none_or(|layout| layout.queues_of(&hosted.name) > 0) == is_wanted {
-            is_done &= hosted.state.growth(topic.id).is_none();
+        if layout.is_none_or(|layout| layout.queues_of(&kernel.name) > 0) == is_wanted {
+            is_done &= kernel.state.growth(topic.id).is_none();
             continue;
         }
         is_done = false;
         let parts = edge.metadata().locate_every(&context(), &topic_name(&topic.name)?).await?;
         let change = ChangeLayout {
             topic: topic.name.clone(),
-            group: hosted.name.to_string(),
+            group: kernel.name.to_string(),
             queues: if is_wanted { topic.write_queues().max(1) } else { 0 },
             present: parts.iter().map(|of| (of.group.to_string(), of.description.queues)).collect(),
         };

@@ -16,25 +16,27 @@ use ledgermq_proto::admin::removal_step::{FindReaders, Kind, Part};
 use ledgermq_proto::admin::removal_step_result::Readers;
 use ledgermq_state::{MessageType, RemovalStage, TopicView};
 
-use super::{Ended, HostedGroup, Surveyed, call, context, name_of, topic_name};
-use crate::mqtt::readers_of;
+use super::{Remover, Surveyed, call, context, name_of, topic_name};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::mqtt::backlogs::readers_of;
 
 const OBSTACLES_MAX: usize = 100;
 const TOPICS_PER_CALL: usize = 256;
 const COPY: &str = "move its clients and data to a topic that is created with `--group` in other broker groups, and delete it";
 
 struct Survey<'a> {
-    hosted: &'a HostedGroup,
+    remover: &'a Remover,
     edge: &'a Edge,
     found: wire::GroupRemoval,
     /// By broker group and topic. `None` for a group with an older member, which is asked for each topic.
     subscribers: BTreeMap<GroupName, Option<BTreeMap<String, BTreeSet<String>>>>,
 }
 
-pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
-    let (state, removal) = (&hosted.state, hosted.state.removal());
+pub(super) async fn survey(remover: &Remover, edge: &Edge) -> Surveyed {
+    let (state, removal) = (&remover.kernel.state, remover.kernel.state.removal());
     let mut survey = Survey {
-        hosted,
+        remover,
         edge,
         found: wire::GroupRemoval { stage: name_of(removal.stage), ..Default::default() },
         subscribers: BTreeMap::new(),
@@ -43,7 +45,7 @@ pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
         return Ok(survey.found);
     }
     let home = edge.router().home_group(&context()).await?;
-    if home == hosted.name {
+    if home == remover.kernel.name {
         let reason =
             "it is the home group, which stores the directory, users, Kafka's groups and MQTT's sessions";
         survey.add(true, "", reason, "move it to other nodes with `ledgermq admin cluster replace-node`");
@@ -52,7 +54,8 @@ pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
     if removal.stage == RemovalStage::Closing {
         survey.add(false, "", "sends are moving to other broker groups", "that takes about a minute");
     }
-    let left_ms = removal.retry_window_ms.saturating_sub(hosted.now().saturating_ms_since(removal.since));
+    let left_ms =
+        removal.retry_window_ms.saturating_sub(remover.kernel.now().saturating_ms_since(removal.since));
     if removal.stage == RemovalStage::Closed && left_ms > 0 {
         let reason = format!("it recognizes retries for another {} min", left_ms.div_ceil(60_000));
         survey.add(false, "", &reason, "wait, or shorten that with `--retry-window`");
@@ -83,13 +86,13 @@ pub(super) async fn survey(hosted: &HostedGroup, edge: &Edge) -> Surveyed {
 }
 
 /// On the leader of the home group.
-pub(super) async fn find_readers(hosted: &HostedGroup, request: &FindReaders) -> Vec<Readers> {
+pub(super) async fn find_readers(kernel: &Kernel, request: &FindReaders) -> Vec<Readers> {
     let mut found = Vec::new();
-    let readers = readers_of(hosted, &request.group, &request.parts).await;
+    let readers = readers_of(kernel, &request.group, &request.parts).await;
     for (Part { topic, .. }, shares) in request.parts.iter().zip(readers) {
         found.push(Readers {
             topic: topic.clone(),
-            partition_group: hosted.state.partition_groups_of(topic).pop(),
+            partition_group: kernel.state.partition_groups_of(topic).pop(),
             has_session_behind: shares.is_none(),
             shares: shares.unwrap_or_default(),
         });
@@ -108,14 +111,16 @@ impl Survey<'_> {
 
     async fn topics(&mut self, home: &GroupName, topics: &[TopicView]) -> Result<(), Ended> {
         let part = |topic: &TopicView| {
-            let ranges = self.hosted.state.queue_ranges(topic.id).unwrap_or_default();
+            let ranges = self.remover.kernel.state.queue_ranges(topic.id).unwrap_or_default();
             Part {
                 topic: topic.name.clone(),
                 ends: ranges.iter().map(|of| if of.is_empty() { 0 } else { of.end }).collect(),
             }
         };
-        let find =
-            FindReaders { group: self.hosted.name.to_string(), parts: topics.iter().map(part).collect() };
+        let find = FindReaders {
+            group: self.remover.kernel.name.to_string(),
+            parts: topics.iter().map(part).collect(),
+        };
         let readers = call(self.edge, home, Kind::FindReaders(find)).await?.readers;
         let mut readers: BTreeMap<_, _> = readers.into_iter().map(|of| (of.topic.clone(), of)).collect();
         for topic in topics {
@@ -142,17 +147,17 @@ impl Survey<'_> {
     }
 
     async fn topic(&mut self, topic: &TopicView, readers: Readers) -> Result<(), Ended> {
-        let (hosted, name) = (self.hosted, topic.name.as_str());
-        let (state, parsed) = (&hosted.state, topic_name(name)?);
+        let (remover, name) = (self.remover, topic.name.as_str());
+        let (state, parsed) = (&remover.kernel.state, topic_name(name)?);
         let (retained, letters_of) =
             (state.retained_messages(topic.id), name.strip_prefix(DEAD_LETTER_TOPIC_PREFIX));
         self.found.retained_messages += retained;
-        let mut groups = vec![hosted.name.clone()];
+        let mut groups = vec![remover.kernel.name.clone()];
         if !is_group_local(name) && name != TRACE_TOPIC {
             let mut others = self.edge.metadata().locate_every(&context(), &parsed).await?;
-            others.retain(|of| of.group != hosted.name);
+            others.retain(|of| of.group != remover.kernel.name);
             let takes_sends = topic.config.may_write() && topic.write_queues() > 0;
-            if let Some(reason) = why_fixed(hosted, topic, &readers) {
+            if let Some(reason) = why_fixed(remover, topic, &readers) {
                 self.add(true, name, &reason, COPY);
             } else if !others.iter().any(|of| !takes_sends || of.description.writable_queues() > 0) {
                 self.add(
@@ -191,8 +196,11 @@ impl Survey<'_> {
             self.add(false, name, &format!("no consumer group has read its {unread} messages"), remedy);
         }
         for subscriber in subscribers {
-            let lags =
-                state.queue_lags(state.consumer_group(&subscriber).map(|of| of.id), topic.id, hosted.now());
+            let lags = state.queue_lags(
+                state.consumer_group(&subscriber).map(|of| of.id),
+                topic.id,
+                remover.kernel.now(),
+            );
             let lag: u64 = lags.iter().map(|of| of.messages()).sum();
             if lag > 0 {
                 let reason =
@@ -205,8 +213,8 @@ impl Survey<'_> {
 }
 
 /// Why the topic cannot do without its queues in this broker group.
-fn why_fixed(hosted: &HostedGroup, topic: &TopicView, readers: &Readers) -> Option<String> {
-    let has_producer = |queue| !hosted.state.active_producers(topic.id, QueueId(queue), 1).is_empty();
+fn why_fixed(remover: &Remover, topic: &TopicView, readers: &Readers) -> Option<String> {
+    let has_producer = |queue| !remover.kernel.state.active_producers(topic.id, QueueId(queue), 1).is_empty();
     if topic.settings.message_type == MessageType::Lite {
         Some("its lite topics cannot move".to_owned())
     } else if topic.config.is_compacted() {
@@ -218,8 +226,8 @@ fn why_fixed(hosted: &HostedGroup, topic: &TopicView, readers: &Readers) -> Opti
         ))
     } else if topic.config.get(&RETENTION_WEEK) == Some("true")
         || (0..topic.settings.queues).any(has_producer)
-        || (hosted.surveys.has_partition_writes(topic.id)
-            && hosted.state.removal().stage != RemovalStage::Closed)
+        || (remover.producers.has_partition_writes(topic.id)
+            && remover.kernel.state.removal().stage != RemovalStage::Closed)
     {
         Some("Kafka clients use its partition numbers, which would change".to_owned())
     } else {

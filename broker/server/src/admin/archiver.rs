@@ -86,7 +86,7 @@ pub async fn keep_archive(node: Arc<Node>, hosted: Arc<HostedGroup>, edge: Edge)
     let mut leadership = hosted.raft_leadership();
     loop {
         let led_term = Some(*leadership.borrow()).filter(|now| now.is_leader_ready).map(|now| now.term);
-        *hosted.log_held_from.lock() = Some(PhysicalOffset(0));
+        hosted.hold_log_from(Some(PhysicalOffset(0)));
         *archiver.current.lock() = None;
         archiver.update(|status| (status.check_error, status.gaps) = (None, Vec::new()));
         let has_changed = async {
@@ -281,7 +281,7 @@ impl Archiver<'_> {
             let end = move || group.offset_after(LogIndex(archived?.index)).ok().flatten();
             let end = tokio::task::spawn_blocking(end).await.ok().flatten().unwrap_or_default();
             let is_held = self.is_in_service() && !self.is_foreign.load(Ordering::Relaxed);
-            *self.hosted.log_held_from.lock() = is_held.then_some(end);
+            self.hosted.hold_log_from(is_held.then_some(end));
             let lag_ms = if self.is_in_service() { Some(self.lag_ms().await) } else { None };
             // The archive of another history has none of these entries, whatever its indexes are.
             self.update(|status| status.lag_ms = lag_ms.filter(|lag_ms| is_held || *lag_ms > 0));

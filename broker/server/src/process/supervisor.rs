@@ -122,7 +122,7 @@ impl Supervisor {
         let restore_hold = restore::hold_until_replicated(data_dir, hosted, maps);
         maps.note_replica(hosted.id(), hosted.group().identity());
         // Before the first pass of retention.
-        *hosted.log_held_from.lock() = self.shared.archive.is_some().then(Default::default);
+        hosted.hold_log_from(self.shared.archive.is_some().then(Default::default));
         self.peers.add(hosted.group());
         self.executor.add(Arc::clone(hosted));
         closed.opened(&self.name);

@@ -22,9 +22,11 @@ use super::assignors::Target;
 use super::convert::{self, read_member, read_request_id, read_text, write_shares};
 use super::reconciliation::{Catalog as _, Draft};
 use super::{propose_and_wake, refusal, timers};
-use crate::hosted_group::{Ended, HostedGroup};
-use crate::offsets::barrier;
-use crate::topic_config::require_level;
+use crate::kafka::Kafka;
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
+use crate::kernel::levels::require_level;
 
 /// Kafka's default of `group.consumer.session.timeout.ms`.
 const SESSION_TIMEOUT_MS: u32 = 45_000;
@@ -38,24 +40,28 @@ type Step<T> = Result<(Option<Command>, T), GroupRefusal>;
 
 /// Computes a step and proposes it. The steps of a group take turns, so that they do not invalidate each other.
 async fn run<T>(
-    hosted: &HostedGroup,
+    kafka: &Kafka,
     group: &str,
     compute: impl Fn(Draft) -> Step<T>,
 ) -> Result<Result<T, GroupRefusal>, Ended> {
-    barrier(hosted).await?;
-    let (turns, mut turn) = (hosted.partition_groups.turns(group), None);
+    barrier(&kafka.kernel).await?;
+    let (turns, mut turn) = (kafka.partition_groups.turns(group), None);
     for _ in 0..ATTEMPTS_MAX {
-        let (command, result) =
-            match Draft::of(hosted.state.partition_group(group), &hosted.state).and_then(&compute) {
-                Ok((Some(command), result)) => (command, result),
-                other => return Ok(other.map(|(_, result)| result)),
-            };
+        let (command, result) = match Draft::of(
+            kafka.kernel.state.partition_group(group),
+            &kafka.kernel.state,
+        )
+        .and_then(&compute)
+        {
+            Ok((Some(command), result)) => (command, result),
+            other => return Ok(other.map(|(_, result)| result)),
+        };
         turn = turn.or_else(|| turns.try_lock().ok());
         if turn.is_none() {
             turn = Some(turns.lock().await);
             continue;
         }
-        match propose_and_wake(hosted, group, command).await? {
+        match propose_and_wake(kafka, group, command).await? {
             Err(GroupRefusal::Rebalancing) => {}
             outcome => return Ok(outcome.map(|_| result)),
         }
@@ -63,19 +69,19 @@ async fn run<T>(
     Ok(Err(GroupRefusal::Rebalancing))
 }
 
-pub async fn heartbeat(
-    hosted: &HostedGroup,
+pub(super) async fn heartbeat(
+    kafka: &Kafka,
     context: &CallContext,
     group: &str,
     beat: &ConsumerHeartbeat,
 ) -> Result<Response, Ended> {
-    require_level(hosted, features::BROKER_ASSIGNMENTS, "group.protocol=consumer")?;
+    require_level(&kafka.kernel, features::BROKER_ASSIGNMENTS, "group.protocol=consumer")?;
     let named = beat.member.clone().unwrap_or_default();
     let (member, epoch) = (read_member(&named)?, named.generation);
     if epoch == LEAVE_EPOCH {
         let leave = LeavePartitionGroup { group: group.to_owned(), members: vec![member] };
         // A refusal means that the member is gone, perhaps by an earlier attempt.
-        drop(propose_and_wake(hosted, group, Command::LeavePartitionGroup(leave)).await?);
+        drop(propose_and_wake(kafka, group, Command::LeavePartitionGroup(leave)).await?);
         return Ok(Response::AssignedMember(AssignedMember { epoch, ..Default::default() }));
     }
     check_texts(beat)?;
@@ -88,7 +94,7 @@ pub async fn heartbeat(
     });
     // It follows a heartbeat whose result the client has not seen, so it takes no step.
     let is_rematch = beat.matched.is_some() && beat.pattern.is_none();
-    let stepped = run(hosted, group, |mut draft| {
+    let stepped = run(kafka, group, |mut draft| {
         let place = place_of(&draft, &member, epoch)?;
         let before = place.map(|at| draft.members[at].profile.clone()).unwrap_or_default();
         let mut command = None;
@@ -105,9 +111,9 @@ pub async fn heartbeat(
                 };
                 let at = draft.seat(place, profile);
                 draft.change(at, |own| update(own, beat, epoch));
-                draft.retarget(at, &hosted.state)?;
+                draft.retarget(at, &kafka.kernel.state)?;
                 if epoch != AWAY_EPOCH && !is_rematch {
-                    draft.reconcile(at, epoch.cast_unsigned(), owned.as_ref(), &hosted.state);
+                    draft.reconcile(at, epoch.cast_unsigned(), owned.as_ref(), &kafka.kernel.state);
                 }
                 command = draft.command(group, at);
                 at
@@ -116,18 +122,18 @@ pub async fn heartbeat(
         Ok((command, (Arc::clone(&draft.ownership[at]), draft.members.len())))
     });
     let stepped = stepped.await?.map_err(|refused| {
-        match epoch == JOIN_EPOCH || hosted.state.assigns_partitions(group) {
+        match epoch == JOIN_EPOCH || kafka.kernel.state.assigns_partitions(group) {
             true => refused,
             // It was removed, and the group has returned to the classic protocol.
             false => GroupRefusal::UnknownMember,
         }
     });
     Ok(stepped.map_or_else(refusal, |(own, members)| {
-        timers::heard(hosted, group, &member.id);
+        timers::record_heartbeat(kafka, group, &member.id);
         let is_waiting = is_rematch || (own.revoking.is_empty() && own.assigned.len() < own.target.len());
         Response::AssignedMember(AssignedMember {
             is_settling: is_waiting && members <= SETTLING_MEMBERS_MAX,
-            ..write_progress(&hosted.state, &own)
+            ..write_progress(&kafka.kernel.state, &own)
         })
     }))
 }
@@ -186,8 +192,8 @@ fn update(own: &mut Ownership, beat: &ConsumerHeartbeat, epoch: i32) {
 }
 
 /// The join of a classic member is its step. It does not wait for the others.
-pub async fn classic_join(
-    hosted: &HostedGroup,
+pub(super) async fn classic_join(
+    kafka: &Kafka,
     join: &JoinPartitionGroup,
 ) -> Result<Result<(), GroupRefusal>, Ended> {
     let (profile, group) = (&join.member, join.group.as_str());
@@ -198,8 +204,8 @@ pub async fn classic_join(
     let selection = Arc::new(TopicSelection { topics: topics.into_iter().collect(), ..Default::default() });
     let member =
         MemberRef { id: profile.id.clone(), instance_id: profile.instance_id.clone(), generation: None };
-    run(hosted, group, |mut draft| {
-        if !hosted.state.assigns_partitions(group) {
+    run(kafka, group, |mut draft| {
+        if !kafka.kernel.state.assigns_partitions(group) {
             return Err(GroupRefusal::Rebalancing);
         }
         let is_new = join.is_new && draft.members.iter().all(|other| other.profile.id != member.id);
@@ -223,22 +229,27 @@ pub async fn classic_join(
         draft.change(at, |own| {
             (own.is_classic, own.is_away, own.selection) = (true, false, Arc::clone(&selection))
         });
-        draft.retarget(at, &hosted.state)?;
-        draft.reconcile(at, draft.ownership[at].epoch, Some(&hosted.state.resolve(&owned)), &hosted.state);
+        draft.retarget(at, &kafka.kernel.state)?;
+        draft.reconcile(
+            at,
+            draft.ownership[at].epoch,
+            Some(&kafka.kernel.state.resolve(&owned)),
+            &kafka.kernel.state,
+        );
         Ok((draft.command(group, at), ()))
     })
     .await
 }
 
 /// Tells a classic member to rejoin when it has a step to take.
-pub async fn classic_heartbeat(
-    hosted: &HostedGroup,
+pub(super) async fn classic_heartbeat(
+    kafka: &Kafka,
     group: &str,
     member: &MemberRef,
 ) -> Result<Result<(), GroupRefusal>, Ended> {
-    let stepped = run(hosted, group, |mut draft| {
-        if !hosted.state.assigns_partitions(group) {
-            return Ok((None, hosted.state.check_heartbeat(group, member)));
+    let stepped = run(kafka, group, |mut draft| {
+        if !kafka.kernel.state.assigns_partitions(group) {
+            return Ok((None, kafka.kernel.state.check_heartbeat(group, member)));
         }
         let at = draft.find(member)?;
         if member.generation != Some(draft.ownership[at].epoch) {
@@ -247,7 +258,7 @@ pub async fn classic_heartbeat(
         if let Some(command) = draft.return_to_classic() {
             return Ok((Some(command), Err(GroupRefusal::Rebalancing)));
         }
-        draft.retarget(at, &hosted.state)?;
+        draft.retarget(at, &kafka.kernel.state)?;
         let own = &draft.ownership[at];
         let has_step =
             own.epoch != draft.epoch() || !own.revoking.is_empty() || !draft.available(at).is_empty();
@@ -256,8 +267,8 @@ pub async fn classic_heartbeat(
     Ok(stepped.await?.and_then(|outcome| outcome))
 }
 
-pub fn describe(hosted: &HostedGroup, group: &str) -> Response {
-    let Some(view) = hosted.state.partition_group(group) else { return refusal(GroupRefusal::UnknownGroup) };
+pub(super) fn describe(kernel: &Kernel, group: &str) -> Response {
+    let Some(view) = kernel.state.partition_group(group) else { return refusal(GroupRefusal::UnknownGroup) };
     let Some(assignment) = view.assignment else { return refusal(GroupRefusal::InconsistentProtocol) };
     let members = view.members.iter().zip(&assignment.ownership).map(|(member, own)| AssignedMember {
         member_id: member.profile.id.clone(),
@@ -267,8 +278,8 @@ pub fn describe(hosted: &HostedGroup, group: &str) -> Response {
         rack: own.selection.rack.clone(),
         is_classic: own.is_classic,
         topics: own.selection.topics.iter().cloned().collect(),
-        target: write_shares(&hosted.state, own.target.iter()),
-        ..write_progress(&hosted.state, own)
+        target: write_shares(&kernel.state, own.target.iter()),
+        ..write_progress(&kernel.state, own)
     });
     Response::AssignedGroup(AssignedGroup {
         state: convert::write_group(&view.header, 0).state,

@@ -7,11 +7,12 @@ use ledgermq_state::{CatalogId, TopicPartition};
 /// Members with different subscriptions may stay unbalanced after this many passes over the topics.
 const PASSES_MAX: usize = 16;
 
-pub type Target = BTreeSet<TopicPartition>;
-pub type Topics = BTreeMap<CatalogId, SubscribedTopic>;
+pub(super) type Target = BTreeSet<TopicPartition>;
+
+pub(super) type Topics = BTreeMap<CatalogId, SubscribedTopic>;
 
 #[derive(Debug, Default)]
-pub struct SubscribedTopic {
+pub(super) struct SubscribedTopic {
     pub partitions: u32,
     /// Positions in the list of members.
     pub subscribers: Vec<usize>,
@@ -19,7 +20,7 @@ pub struct SubscribedTopic {
 
 /// Gives consecutive partitions of each topic to its subscribers in the order of `names`. Topics with the same
 /// subscribers and partition count are divided alike, which joins rely on.
-pub fn range(topics: &Topics, names: &[&str]) -> Vec<Target> {
+pub(super) fn range(topics: &Topics, names: &[&str]) -> Vec<Target> {
     let mut targets = vec![Target::new(); names.len()];
     for (&topic, of) in topics {
         let (mut subscribers, mut partitions) = (of.subscribers.clone(), 0..of.partitions);
@@ -33,7 +34,7 @@ pub fn range(topics: &Topics, names: &[&str]) -> Vec<Target> {
 }
 
 /// Balances the number of partitions over all topics, and moves a partition only for that.
-pub fn uniform(topics: &Topics, before: &[&Target]) -> Vec<Target> {
+pub(super) fn uniform(topics: &Topics, before: &[&Target]) -> Vec<Target> {
     let mut targets = vec![Target::new(); before.len()];
     let mut unowned = Vec::new();
     for (&topic, of) in topics {

@@ -4,9 +4,8 @@
 use ledgermq_edge::kafka::consumer_protocol::write_assignment;
 use ledgermq_edge::kafka::partition_groups::{MEMBER_TEXT_BYTES_MAX, OFFSET_METADATA_BYTES_MAX};
 use ledgermq_edge::request::{CallContext, Code, Refused};
-use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::partition_group_member::TopicPartitions;
-use ledgermq_proto::admin::partition_group_operation as operation;
+use ledgermq_proto::admin::{self as wire, partition_group_operation as operation};
 use ledgermq_state::{
     BrokerState, CatalogId, FetchedOffset, GroupHeader, GroupMember, GroupPhase, GroupRefusal, MemberProfile,
     MemberRef, Opaque, Ownership, PartitionOffset, RequestId, TopicOffsets, TopicPartition,
@@ -50,7 +49,7 @@ pub(super) fn read_request_id(id: Option<operation::RequestId>) -> RequestId {
     id.map(|id| RequestId { source: id.source, sequence: id.sequence }).unwrap_or_default()
 }
 
-pub fn read_offsets(offsets: &[wire::PartitionOffset]) -> Result<Vec<PartitionOffset>, Refused> {
+pub(crate) fn read_offsets(offsets: &[wire::PartitionOffset]) -> Result<Vec<PartitionOffset>, Refused> {
     let read = |wire::PartitionOffset { topic, partition, offset, metadata }| {
         within("the metadata of an offset", metadata.len(), OFFSET_METADATA_BYTES_MAX)?;
         Ok(PartitionOffset { topic: CatalogId(topic), partition, offset, metadata })
@@ -58,7 +57,7 @@ pub fn read_offsets(offsets: &[wire::PartitionOffset]) -> Result<Vec<PartitionOf
     offsets.iter().cloned().map(read).collect()
 }
 
-pub fn write_refusal(refusal: GroupRefusal) -> wire::GroupRefusal {
+pub(crate) fn write_refusal(refusal: GroupRefusal) -> wire::GroupRefusal {
     match refusal {
         GroupRefusal::UnknownGroup => wire::GroupRefusal::UnknownGroup,
         GroupRefusal::UnknownMember => wire::GroupRefusal::UnknownMember,

@@ -19,7 +19,9 @@ use ledgermq_proto::admin::inspection::{CommittedQueues, Kind, ReadStats, Subscr
 use ledgermq_state::{Isolation, QueueLag, SpanContent, TopicId, TopicOffsets};
 use tokio::time::Instant;
 
-use crate::hosted_group::{Consumption, HostedGroup};
+use crate::kafka::Kafka;
+use crate::kernel::Kernel;
+use crate::kernel::figures::Consumption;
 
 /// The subscriptions whose lag is sampled for metrics and rankings, and their offsets in all.
 const SAMPLED_MAX: usize = 10_000;
@@ -72,44 +74,44 @@ impl Sampled {
 }
 
 /// The order of [`PartitionLags::subscriptions`].
-pub fn key_of(lag: &PartitionLag) -> (&str, &str) {
+pub(crate) fn key_of(lag: &PartitionLag) -> (&str, &str) {
     (&lag.consumer_group, &lag.topic)
 }
 
 /// The last sample, summed over the broker groups. It is incomplete until a new leader has taken one.
-pub fn for_history(hosted: &HostedGroup) -> Option<PartitionLags> {
-    hosted.state.has_partition_groups().then(|| hosted.partition_groups.lags.lock().for_history())
+pub(crate) fn for_history(kafka: &Kafka) -> Option<PartitionLags> {
+    kafka.kernel.state.has_partition_groups().then(|| kafka.partition_groups.lags.lock().for_history())
 }
 
-impl HostedGroup {
+impl Kafka {
     /// The last sample, on the leader of the home group.
-    pub fn partition_group_lags(&self) -> Vec<Consumption> {
+    pub(crate) fn partition_group_lags(&self) -> Vec<Consumption> {
         self.partition_groups.lags.lock().lags.clone()
     }
 }
 
 /// The subscriptions of these groups in `topics`, or in all topics if that is empty. Also returns whether some were
 /// omitted because there are more than `max`, or too many offsets.
-pub fn subscriptions(
-    hosted: &HostedGroup,
+pub(crate) fn subscriptions(
+    kafka: &Kafka,
     groups: &[String],
     topics: &[String],
     max: usize,
 ) -> (Vec<Subscription>, bool) {
     let (mut subscriptions, mut offsets) = (Vec::new(), 0);
     for group in groups {
-        for of_topic in hosted.state.committed_partition_offsets(group, topics) {
+        for of_topic in kafka.kernel.state.committed_partition_offsets(group, topics) {
             offsets += of_topic.partitions.len();
             if subscriptions.len() >= max || offsets > OFFSETS_MAX {
                 return (subscriptions, true);
             }
-            subscriptions.push(subscription(hosted, group, &of_topic));
+            subscriptions.push(subscription(kafka, group, &of_topic));
         }
     }
     (subscriptions, false)
 }
 
-fn subscription(hosted: &HostedGroup, group: &str, offsets: &TopicOffsets) -> Subscription {
+fn subscription(kafka: &Kafka, group: &str, offsets: &TopicOffsets) -> Subscription {
     let entry = &offsets.topic.entry;
     let by_partition: BTreeMap<u32, u64> = offsets
         .partitions
@@ -125,17 +127,17 @@ fn subscription(hosted: &HostedGroup, group: &str, offsets: &TopicOffsets) -> Su
     });
     let key = (group.to_owned(), entry.name.clone());
     let messages_per_second =
-        hosted.partition_groups.lags.lock().progress.get(&key).map_or(0.0, |(_, rate)| *rate);
+        kafka.partition_groups.lags.lock().progress.get(&key).map_or(0.0, |(_, rate)| *rate);
     Subscription { consumer_group: key.0, topic: key.1, committed: committed.collect(), messages_per_second }
 }
 
 /// The lag in each queue of this broker group. A queue without an offset counts from its first message.
-pub fn queue_lags(hosted: &HostedGroup, topic: TopicId, committed: &[CommittedQueues]) -> Vec<QueueLag> {
-    let here = committed.iter().find(|of| (of.group_id, of.topic_id) == (hosted.id.get(), topic.get()));
-    let lags = (0u32..).zip(hosted.state.queue_ranges(topic).unwrap_or_default()).map(|(queue, range)| {
+pub(crate) fn queue_lags(kernel: &Kernel, topic: TopicId, committed: &[CommittedQueues]) -> Vec<QueueLag> {
+    let here = committed.iter().find(|of| (of.group_id, of.topic_id) == (kernel.id.get(), topic.get()));
+    let lags = (0u32..).zip(kernel.state.queue_ranges(topic).unwrap_or_default()).map(|(queue, range)| {
         let offset = here.and_then(|here| here.offsets.get(&queue)).map_or(range.start, |offset| *offset);
         let mut offset = offset.clamp(range.start, range.end);
-        if has_only_markers(hosted, topic, QueueId(queue), offset..range.end) {
+        if has_only_markers(kernel, topic, QueueId(queue), offset..range.end) {
             offset = range.end;
         }
         QueueLag {
@@ -151,26 +153,26 @@ pub fn queue_lags(hosted: &HostedGroup, topic: TopicId, committed: &[CommittedQu
 
 /// Many clients commit the offset after their last message, so the marker of its transaction would count as lag for
 /// ever, and an autoscaler would never stop the last consumer.
-fn has_only_markers(hosted: &HostedGroup, topic: TopicId, queue: QueueId, offsets: Range<u64>) -> bool {
+fn has_only_markers(kernel: &Kernel, topic: TopicId, queue: QueueId, offsets: Range<u64>) -> bool {
     let count = offsets.end - offsets.start;
-    let spans = hosted.state.spans_within(topic, queue, offsets, Isolation::Uncommitted);
+    let spans = kernel.state.spans_within(topic, queue, offsets, Isolation::Uncommitted);
     (1..=TRAILING_MARKERS_MAX).contains(&count)
         && spans.take_while(|span| matches!(span.content, SpanContent::Marker(_))).count() as u64 == count
 }
 
-pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
+pub(super) async fn sample(kafka: Arc<Kafka>, edge: Edge) {
     let Some(cluster) = edge.topology().cluster() else { return };
     let groups =
-        hosted.state.partition_groups_after("", SAMPLED_MAX).into_iter().map(|(header, _)| header.name);
+        kafka.kernel.state.partition_groups_after("", SAMPLED_MAX).into_iter().map(|(header, _)| header.name);
     let groups = Vec::from_iter(groups);
-    let (subscriptions, has_more) = subscriptions(&hosted, &groups, &[], SAMPLED_MAX);
+    let (subscriptions, has_more) = subscriptions(&kafka, &groups, &[], SAMPLED_MAX);
     let mut is_complete = !has_more && groups.len() < SAMPLED_MAX;
     if subscriptions.is_empty() {
-        *hosted.partition_groups.lags.lock() = Sampled { is_complete, ..Sampled::default() };
+        *kafka.partition_groups.lags.lock() = Sampled { is_complete, ..Sampled::default() };
         return;
     }
     let at = Instant::now();
-    let progress = progress(&hosted.partition_groups.lags.lock(), &subscriptions, at);
+    let progress = progress(&kafka.partition_groups.lags.lock(), &subscriptions, at);
 
     let read = Kind::ReadStats(ReadStats { subscriptions, ..ReadStats::default() });
     let operation = Some(Operation::Inspect(wire::Inspection { kind: Some(read) }));
@@ -187,7 +189,7 @@ pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
             is_complete = false;
             continue;
         };
-        hosted.partition_groups.losses.lock().note(group.as_str(), part.findings, hosted.now());
+        kafka.partition_groups.losses.lock().note(group.as_str(), part.findings, kafka.kernel.now());
         lags.extend(part.lags.into_iter().map(|of| Consumption {
             group: group.to_string(),
             consumer_group: of.consumer_group,
@@ -197,7 +199,7 @@ pub(super) async fn sample(hosted: Arc<HostedGroup>, edge: Edge) {
             expired_unread: 0,
         }));
     }
-    *hosted.partition_groups.lags.lock() = Sampled { at: Some(at), progress, lags, is_complete };
+    *kafka.partition_groups.lags.lock() = Sampled { at: Some(at), progress, lags, is_complete };
 }
 
 fn progress(last: &Sampled, subscriptions: &[Subscription], now: Instant) -> BTreeMap<Key, (u64, f64)> {

@@ -14,8 +14,8 @@ use ledgermq_proto::admin::Finding;
 use ledgermq_proto::admin::inspection::CommittedQueues;
 use ledgermq_state::{ExpiryCause, Loss, TopicId, TopicView};
 
-use crate::ends::UnreadLoss;
-use crate::hosted_group::HostedGroup;
+use crate::kafka::Kafka;
+use crate::kernel::figures::UnreadLoss;
 
 /// A broker group, a consumer group and a topic.
 type Key = (String, String, String);
@@ -50,20 +50,22 @@ impl Losses {
 
 /// The offsets between those that the group has committed and the starts of their queues, without purged ones.
 pub(crate) fn overtaken(
-    hosted: &HostedGroup,
+    kafka: &Kafka,
     consumer_group: &str,
     topic: &TopicView,
     committed: &[CommittedQueues],
 ) -> Option<Finding> {
-    hosted.partition_groups.losses.lock().read_topics.insert(topic.id);
-    let here = committed.iter().find(|of| (of.group_id, of.topic_id) == (hosted.id.get(), topic.id.get()))?;
-    let lost = (0u32..).zip(hosted.state.queue_ranges(topic.id)?).filter_map(|(queue, range)| {
+    kafka.partition_groups.losses.lock().read_topics.insert(topic.id);
+    let here =
+        committed.iter().find(|of| (of.group_id, of.topic_id) == (kafka.kernel.id.get(), topic.id.get()))?;
+    let lost = (0u32..).zip(kafka.kernel.state.queue_ranges(topic.id)?).filter_map(|(queue, range)| {
         let key = (consumer_group.to_owned(), topic.id, queue);
-        let offset = first_owed(hosted, key, *here.offsets.get(&queue)?, &range);
+        let offset = first_owed(kafka, key, *here.offsets.get(&queue)?, &range);
         if offset >= range.start {
             return None;
         }
-        let deletions = hosted.state.deletions(topic.id, QueueId(queue), offset..range.start).into_iter();
+        let deletions =
+            kafka.kernel.state.deletions(topic.id, QueueId(queue), offset..range.start).into_iter();
         let purged =
             deletions.filter(|of| of.cause == ExpiryCause::Request).map(|of| of.to - of.from.max(offset));
         Some((range.start - offset).saturating_sub(purged.sum()))
@@ -74,18 +76,18 @@ pub(crate) fn overtaken(
 }
 
 /// The offset of the first message that the group is owed, which can be read only while it is retained.
-fn first_owed(
-    hosted: &HostedGroup,
-    key: (String, TopicId, u32),
-    committed: u64,
-    retained: &Range<u64>,
-) -> u64 {
-    let losses = || hosted.partition_groups.losses.lock();
+fn first_owed(kafka: &Kafka, key: (String, TopicId, u32), committed: u64, retained: &Range<u64>) -> u64 {
+    let losses = || kafka.partition_groups.losses.lock();
     let known = losses().invisible.remove(&key).filter(|range| range.contains(&committed));
     let mut owed = known.map_or(committed, |range| range.end);
     if retained.contains(&owed) {
-        let read =
-            hosted.state.read_queue(key.1, QueueId(key.2), QueueOffset(owed), QueueOffset(retained.end), 1);
+        let read = kafka.kernel.state.read_queue(
+            key.1,
+            QueueId(key.2),
+            QueueOffset(owed),
+            QueueOffset(retained.end),
+            1,
+        );
         owed = read.messages.first().map_or(read.next, |(offset, _)| *offset).get();
     }
     if owed > committed {
@@ -94,11 +96,11 @@ fn first_owed(
     owed
 }
 
-impl HostedGroup {
+impl Kafka {
     pub(crate) fn partition_group_losses(&self) -> Vec<UnreadLoss> {
-        let (known, now) = (self.partition_groups.losses.lock().known.clone(), self.now());
+        let (known, now) = (self.partition_groups.losses.lock().known.clone(), self.kernel.now());
         let recent = known.into_iter().filter(|((_, name, _), (_, loss))| {
-            loss.is_recent(now) && self.state.partition_group(name).is_some()
+            loss.is_recent(now) && self.kernel.state.partition_group(name).is_some()
         });
         let losses = recent.map(|((group, consumer_group, topic), (_, loss))| UnreadLoss {
             consumer_group,
@@ -115,8 +117,9 @@ impl HostedGroup {
         let is_sampled = self.partition_groups.losses.lock().read_topics.contains(&topic);
         is_sampled
             || self
+                .kernel
                 .state
                 .topic_by_id(topic)
-                .is_some_and(|of| !self.state.partition_groups_of(&of.name).is_empty())
+                .is_some_and(|of| !self.kernel.state.partition_groups_of(&of.name).is_empty())
     }
 }

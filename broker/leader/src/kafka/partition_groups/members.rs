@@ -17,9 +17,10 @@ use super::convert::{
     write_member,
 };
 use super::{assigned, done, propose_and_wake, refusal, timers};
-use crate::hosted_group::{Ended, HostedGroup};
-use crate::long_poll::LongPoll;
-use crate::offsets::barrier;
+use crate::kafka::Kafka;
+use crate::kernel::errors::Ended;
+use crate::kernel::leadership::barrier;
+use crate::kernel::long_poll::LongPoll;
 
 /// A waiting member counts as alive this often.
 const WAIT_CHECK: Duration = Duration::from_secs(1);
@@ -33,8 +34,8 @@ fn is_too_large(values: &[(String, Opaque)]) -> bool {
     values.iter().map(|(name, value)| name.len() + value.0.len()).sum::<usize>() > GROUP_METADATA_BYTES_MAX
 }
 
-pub async fn join(
-    hosted: &HostedGroup,
+pub(super) async fn join(
+    kafka: &Kafka,
     context: &CallContext,
     group: &str,
     join: &Join,
@@ -56,26 +57,26 @@ pub async fn join(
     let protocol_type = read_text("the protocol type", &join.protocol_type)?;
     let command =
         JoinPartitionGroup { group: group.to_owned(), protocol_type, is_new: join.is_new, member: profile };
-    let joined = match hosted.state.assigns_partitions(group) {
-        true => assigned::classic_join(hosted, &command).await?,
-        false => propose_and_wake(hosted, group, Command::JoinPartitionGroup(command)).await?.map(drop),
+    let joined = match kafka.kernel.state.assigns_partitions(group) {
+        true => assigned::classic_join(kafka, &command).await?,
+        false => propose_and_wake(kafka, group, Command::JoinPartitionGroup(command)).await?.map(drop),
     };
-    Ok(joined.map_or_else(refusal, |()| check(hosted, group, &member, generation)))
+    Ok(joined.map_or_else(refusal, |()| check(kafka, group, &member, generation)))
 }
 
-pub async fn await_generation(
-    hosted: &HostedGroup,
+pub(super) async fn await_generation(
+    kafka: &Kafka,
     context: &CallContext,
     group: &str,
     member: &Member,
 ) -> Result<Response, Ended> {
-    wait(hosted, context, group, &read_member(member)?, generation).await
+    wait(kafka, context, group, &read_member(member)?, generation).await
 }
 
-pub async fn sync(hosted: &HostedGroup, group: &str, sync: &Sync) -> Result<Response, Ended> {
+pub(super) async fn sync(kafka: &Kafka, group: &str, sync: &Sync) -> Result<Response, Ended> {
     let member = read_member(&sync.member.clone().unwrap_or_default())?;
-    barrier(hosted).await?;
-    let view = match hosted.state.partition_group_member(group, &member) {
+    barrier(&kafka.kernel).await?;
+    let view = match kafka.kernel.state.partition_group_member(group, &member) {
         Ok(view) if member.generation == Some(generation_of(&view).0) => view,
         Ok(_) => return Ok(refusal(GroupRefusal::IllegalGeneration)),
         Err(refused) => return Ok(refusal(refused)),
@@ -96,46 +97,46 @@ pub async fn sync(hosted: &HostedGroup, group: &str, sync: &Sync) -> Result<Resp
             return Ok(refusal(GroupRefusal::Full));
         }
         let command = AssignPartitions { group: group.to_owned(), leader: member.clone(), assignments };
-        if let Err(refused) = propose_and_wake(hosted, group, Command::AssignPartitions(command)).await? {
+        if let Err(refused) = propose_and_wake(kafka, group, Command::AssignPartitions(command)).await? {
             return Ok(refusal(refused));
         }
     }
-    let mut response = check(hosted, group, &member, assignment);
+    let mut response = check(kafka, group, &member, assignment);
     if let (Response::Assignment(assigned), Some(protocol)) = (&mut response, &sync.protocol) {
         assigned.protocol.clone_from(protocol);
     }
     Ok(response)
 }
 
-pub async fn await_assignment(
-    hosted: &HostedGroup,
+pub(super) async fn await_assignment(
+    kafka: &Kafka,
     context: &CallContext,
     group: &str,
     member: &Member,
 ) -> Result<Response, Ended> {
-    wait(hosted, context, group, &read_member(member)?, assignment).await
+    wait(kafka, context, group, &read_member(member)?, assignment).await
 }
 
-pub async fn heartbeat(hosted: &HostedGroup, group: &str, member: &Member) -> Result<Response, Ended> {
+pub(super) async fn heartbeat(kafka: &Kafka, group: &str, member: &Member) -> Result<Response, Ended> {
     let member = read_member(member)?;
-    let mut outcome = hosted.state.check_heartbeat(group, &member);
-    if hosted.state.assigns_partitions(group) {
-        outcome = assigned::classic_heartbeat(hosted, group, &member).await?;
+    let mut outcome = kafka.kernel.state.check_heartbeat(group, &member);
+    if kafka.kernel.state.assigns_partitions(group) {
+        outcome = assigned::classic_heartbeat(kafka, group, &member).await?;
     } else if outcome.is_err() {
-        barrier(hosted).await?;
-        outcome = hosted.state.check_heartbeat(group, &member);
+        barrier(&kafka.kernel).await?;
+        outcome = kafka.kernel.state.check_heartbeat(group, &member);
     }
     if matches!(outcome, Ok(()) | Err(GroupRefusal::Rebalancing)) {
-        timers::heard(hosted, group, &member.id);
+        timers::record_heartbeat(kafka, group, &member.id);
     }
     Ok(done(outcome.map(|()| Vec::new())))
 }
 
-pub async fn leave(hosted: &HostedGroup, group: &str, leave: &Leave) -> Result<Response, Ended> {
+pub(super) async fn leave(kafka: &Kafka, group: &str, leave: &Leave) -> Result<Response, Ended> {
     within("the list of members", leave.members.len(), PARTITION_GROUP_MEMBERS_MAX)?;
     let members = leave.members.iter().map(read_member).collect::<Result<_, _>>()?;
     let command = Command::LeavePartitionGroup(LeavePartitionGroup { group: group.to_owned(), members });
-    Ok(done(propose_and_wake(hosted, group, command).await?))
+    Ok(done(propose_and_wake(kafka, group, command).await?))
 }
 
 /// The generation and the assignor. Where the broker assigns the partitions, each member has its own.
@@ -183,27 +184,27 @@ fn assignment(
     }
 }
 
-fn check(hosted: &HostedGroup, group: &str, member: &MemberRef, step: Step) -> Response {
-    let outcome = hosted.state.partition_group_member(group, member).and_then(|view| {
-        timers::heard(hosted, group, &member.id);
-        step(&hosted.state, member, &view)
+fn check(kafka: &Kafka, group: &str, member: &MemberRef, step: Step) -> Response {
+    let outcome = kafka.kernel.state.partition_group_member(group, member).and_then(|view| {
+        timers::record_heartbeat(kafka, group, &member.id);
+        step(&kafka.kernel.state, member, &view)
     });
     outcome.map_or_else(refusal, |response| response.unwrap_or(Response::Pending(true)))
 }
 
 async fn wait(
-    hosted: &HostedGroup,
+    kafka: &Kafka,
     context: &CallContext,
     group: &str,
     member: &MemberRef,
     step: Step,
 ) -> Result<Response, Ended> {
     // A deposed leader would not know the member, or would return an earlier generation.
-    barrier(hosted).await?;
+    barrier(&kafka.kernel).await?;
     let ends = context.deadline.checked_sub(WAIT_MARGIN).unwrap_or(context.deadline);
-    let mut poll = LongPoll::new(hosted, ends, hosted.partition_groups.signal(group).subscribe());
+    let mut poll = LongPoll::new(&kafka.kernel, ends, kafka.partition_groups.signal(group).subscribe());
     while poll.next().await? {
-        match check(hosted, group, member, step) {
+        match check(kafka, group, member, step) {
             Response::Pending(_) => poll.check_again_within(WAIT_CHECK),
             response => return Ok(response),
         }

@@ -14,12 +14,12 @@
 
 mod assigned;
 mod assignors;
-mod convert;
+pub(super) mod convert;
 pub(crate) mod lag;
 pub(crate) mod losses;
 mod members;
 mod reconciliation;
-mod timers;
+pub(crate) mod timers;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -37,11 +37,12 @@ use ledgermq_state::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub(crate) use self::convert::{read_offsets, write_refusal};
-pub use self::timers::coordinate_partition_groups;
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
-use crate::offsets::barrier;
-use crate::topic_config::require_level;
+use self::convert::{read_offsets, write_refusal};
+use super::Kafka;
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::leadership::barrier;
+use crate::kernel::levels::require_level;
 
 /// Groups share these, so a change wakes the waits of few other groups.
 const SIGNALS: usize = 32;
@@ -49,7 +50,7 @@ const PAGE_GROUPS_MAX: u32 = 1_000;
 
 /// What the leader keeps in memory.
 #[derive(Default)]
-pub(crate) struct PartitionGroups {
+pub(super) struct PartitionGroups {
     signals: [watch::Sender<()>; SIGNALS],
     turns: [tokio::sync::Mutex<()>; SIGNALS],
     timers: Mutex<timers::Timers>,
@@ -73,8 +74,8 @@ fn stripe_of(group: &str) -> usize {
     hasher.finish() as usize % SIGNALS
 }
 
-pub async fn execute(
-    hosted: &HostedGroup,
+pub(crate) async fn execute(
+    kafka: &Kafka,
     context: &CallContext,
     operation: &wire::PartitionGroupOperation,
 ) -> Result<wire::PartitionGroupResult, Ended> {
@@ -86,31 +87,31 @@ pub async fn execute(
             .map_err(|error| Refused::new(Code::IllegalConsumerGroup, error.to_string()))?;
     }
     let response = match request {
-        Request::Join(join) => members::join(hosted, context, group, join).await?,
-        Request::AwaitGeneration(member) => members::await_generation(hosted, context, group, member).await?,
-        Request::Sync(sync) => members::sync(hosted, group, sync).await?,
-        Request::AwaitAssignment(member) => members::await_assignment(hosted, context, group, member).await?,
-        Request::Heartbeat(member) => members::heartbeat(hosted, group, member).await?,
-        Request::ConsumerHeartbeat(beat) => assigned::heartbeat(hosted, context, group, beat).await?,
-        Request::DescribeAssignments(_) => assigned::describe(hosted, group),
-        Request::Leave(leave) => members::leave(hosted, group, leave).await?,
-        Request::Commit(of) | Request::Reset(of) => commit(hosted, group, of).await?,
-        Request::FetchOffsets(fetch) => fetch_offsets(hosted, group, fetch),
-        Request::Describe(of) => describe(hosted, group, *of),
-        Request::List(of) => list(hosted, of),
-        Request::Delete(of) => delete(hosted, group, of.dry_run).await?,
+        Request::Join(join) => members::join(kafka, context, group, join).await?,
+        Request::AwaitGeneration(member) => members::await_generation(kafka, context, group, member).await?,
+        Request::Sync(sync) => members::sync(kafka, group, sync).await?,
+        Request::AwaitAssignment(member) => members::await_assignment(kafka, context, group, member).await?,
+        Request::Heartbeat(member) => members::heartbeat(kafka, group, member).await?,
+        Request::ConsumerHeartbeat(beat) => assigned::heartbeat(kafka, context, group, beat).await?,
+        Request::DescribeAssignments(_) => assigned::describe(&kafka.kernel, group),
+        Request::Leave(leave) => members::leave(kafka, group, leave).await?,
+        Request::Commit(of) | Request::Reset(of) => commit(kafka, group, of).await?,
+        Request::FetchOffsets(fetch) => fetch_offsets(&kafka.kernel, group, fetch),
+        Request::Describe(of) => describe(&kafka.kernel, group, *of),
+        Request::List(of) => list(&kafka.kernel, of),
+        Request::Delete(of) => delete(&kafka.kernel, group, of.dry_run).await?,
         Request::DeleteOffsets(of) => {
-            let topics = of.topics.iter().filter(|of| hosted.state.catalog_topic(&of.topic).is_some());
+            let topics = of.topics.iter().filter(|of| kafka.kernel.state.catalog_topic(&of.topic).is_some());
             let topics = topics.map(|of| (of.topic.clone(), of.partitions.clone())).collect();
             let delete =
                 DeletePartitionOffsets { group: group.to_owned(), version: LogIndex(of.version), topics };
-            done(propose(hosted, Command::DeletePartitionOffsets(delete)).await?)
+            done(propose(&kafka.kernel, Command::DeletePartitionOffsets(delete)).await?)
         }
     };
     Ok(wire::PartitionGroupResult { kind: Some(response) })
 }
 
-pub fn is_read_only(operation: &wire::PartitionGroupOperation) -> bool {
+pub(crate) fn is_read_only(operation: &wire::PartitionGroupOperation) -> bool {
     matches!(
         operation.kind,
         Some(
@@ -123,7 +124,7 @@ pub fn is_read_only(operation: &wire::PartitionGroupOperation) -> bool {
 }
 
 /// The label of the request in metrics.
-pub fn name_of(request: &Request) -> &'static str {
+pub(crate) fn name_of(request: &Request) -> &'static str {
     match request {
         Request::Join(_) => "join_partition_group",
         Request::Sync(_) => "sync_partition_group",
@@ -141,9 +142,9 @@ pub fn name_of(request: &Request) -> &'static str {
     }
 }
 
-async fn propose(hosted: &HostedGroup, command: Command) -> Result<GroupOutcome, Ended> {
-    require_level(hosted, features::PARTITION_CATALOG, "a consumer group of partitions")?;
-    match hosted.propose(command.encode(hosted.now())).await? {
+async fn propose(kernel: &Kernel, command: Command) -> Result<GroupOutcome, Ended> {
+    require_level(kernel, features::PARTITION_CATALOG, "a consumer group of partitions")?;
+    match kernel.propose(command.encode(kernel.now())).await? {
         Answer::PartitionGroup(outcome) => Ok(outcome),
         other => Err(unexpected("a command of a partition group", &other)),
     }
@@ -151,13 +152,9 @@ async fn propose(hosted: &HostedGroup, command: Command) -> Result<GroupOutcome,
 
 /// Proposes a command that may end the waits of a group's members. A wait also checks every second, for the case
 /// that the proposer is cancelled.
-async fn propose_and_wake(
-    hosted: &HostedGroup,
-    group: &str,
-    command: Command,
-) -> Result<GroupOutcome, Ended> {
-    let outcome = propose(hosted, command).await;
-    hosted.partition_groups.signal(group).send_replace(());
+async fn propose_and_wake(kafka: &Kafka, group: &str, command: Command) -> Result<GroupOutcome, Ended> {
+    let outcome = propose(&kafka.kernel, command).await;
+    kafka.partition_groups.signal(group).send_replace(());
     outcome
 }
 
@@ -173,30 +170,30 @@ fn done(outcome: GroupOutcome) -> Response {
         .map_or_else(refusal, |items| Response::Done(Done { items: items.into_iter().map(item).collect() }))
 }
 
-async fn commit(hosted: &HostedGroup, group: &str, commit: &Commit) -> Result<Response, Ended> {
+async fn commit(kafka: &Kafka, group: &str, commit: &Commit) -> Result<Response, Ended> {
     let member = convert::read_member(&commit.member.clone().unwrap_or_default())?;
     let (request, offsets) = (convert::read_request_id(commit.request), read_offsets(&commit.offsets)?);
     let command =
         CommitPartitionOffsets { group: group.to_owned(), member: member.clone(), request, offsets };
-    let outcome = propose(hosted, Command::CommitPartitionOffsets(command)).await?;
+    let outcome = propose(&kafka.kernel, Command::CommitPartitionOffsets(command)).await?;
     if outcome.is_ok() && member.generation.is_some() {
-        timers::heard(hosted, group, &member.id);
+        timers::record_heartbeat(kafka, group, &member.id);
     }
     Ok(done(outcome))
 }
 
-fn fetch_offsets(hosted: &HostedGroup, group: &str, fetch: &FetchOffsets) -> Response {
+fn fetch_offsets(kernel: &Kernel, group: &str, fetch: &FetchOffsets) -> Response {
     let wanted: Vec<_> =
         fetch.topics.iter().map(|of| (of.topic.as_str(), of.partitions.as_slice())).collect();
     let offsets = match fetch.is_all {
-        true => hosted.state.committed_partition_offsets(group, &[]),
-        false => hosted.state.partition_offsets(group, &wanted),
+        true => kernel.state.committed_partition_offsets(group, &[]),
+        false => kernel.state.partition_offsets(group, &wanted),
     };
     Response::Group(wire::PartitionGroup { offsets: convert::write_offsets(offsets), ..Default::default() })
 }
 
-fn describe(hosted: &HostedGroup, name: &str, describe: Describe) -> Response {
-    let Some(view) = hosted.state.partition_group(name) else { return refusal(GroupRefusal::UnknownGroup) };
+fn describe(kernel: &Kernel, name: &str, describe: Describe) -> Response {
+    let Some(view) = kernel.state.partition_group(name) else { return refusal(GroupRefusal::UnknownGroup) };
     let mut group = convert::write_group(&view.header, view.members.len());
     if describe.with_members {
         group.members =
@@ -204,32 +201,32 @@ fn describe(hosted: &HostedGroup, name: &str, describe: Describe) -> Response {
         for (member, own) in group.members.iter_mut().zip(view.assignment.iter().flat_map(|of| &of.ownership))
         {
             member.subscription = write_subscription(&Vec::from_iter(own.selection.names()));
-            member.assignment = convert::write_classic_assignment(&hosted.state, own);
+            member.assignment = convert::write_classic_assignment(&kernel.state, own);
         }
     }
     if describe.with_offsets {
-        group.offsets = convert::write_offsets(hosted.state.committed_partition_offsets(name, &[]));
+        group.offsets = convert::write_offsets(kernel.state.committed_partition_offsets(name, &[]));
     }
     Response::Group(group)
 }
 
-fn list(hosted: &HostedGroup, request: &wire::ListPartitionGroupsRequest) -> Response {
+fn list(kernel: &Kernel, request: &wire::ListPartitionGroupsRequest) -> Response {
     let max = if request.max == 0 { PAGE_GROUPS_MAX } else { request.max.min(PAGE_GROUPS_MAX) } as usize;
-    let found = hosted.state.partition_groups_after(&request.after, max + 1);
+    let found = kernel.state.partition_groups_after(&request.after, max + 1);
     let groups: Vec<_> =
         found.iter().take(max).map(|(header, members)| convert::write_group(header, *members)).collect();
     let next = groups.last().filter(|_| found.len() > max).map(|last| last.name.clone()).unwrap_or_default();
     Response::Page(wire::PartitionGroupPage { groups, next })
 }
 
-async fn delete(hosted: &HostedGroup, group: &str, dry_run: bool) -> Result<Response, Ended> {
-    barrier(hosted).await?;
-    Ok(done(match hosted.state.partition_group(group) {
+async fn delete(kernel: &Kernel, group: &str, dry_run: bool) -> Result<Response, Ended> {
+    barrier(kernel).await?;
+    Ok(done(match kernel.state.partition_group(group) {
         None => Err(GroupRefusal::UnknownGroup),
         Some(view) if !view.members.is_empty() => Err(GroupRefusal::NotEmpty),
         Some(_) if dry_run => Ok(Vec::new()),
         Some(_) => {
-            propose(hosted, Command::DeletePartitionGroup(DeletePartitionGroup { group: group.to_owned() }))
+            propose(kernel, Command::DeletePartitionGroup(DeletePartitionGroup { group: group.to_owned() }))
                 .await?
         }
     }))

@@ -25,7 +25,7 @@ use super::assignors::{self, Target, Topics};
 /// In the subscribed topics of one group. With the subscriptions, a step then fits in one log entry.
 const PARTITIONS_MAX: u64 = 200_000;
 
-pub trait Catalog {
+pub(super) trait Catalog {
     /// The id and the partition count.
     fn named(&self, name: &str) -> Option<(CatalogId, u32)>;
     fn has(&self, topic: CatalogId) -> bool;
@@ -49,7 +49,7 @@ impl Catalog for Arc<BrokerState> {
 
 /// A group as it will be after the step of one member. Members are named by their positions.
 #[derive(Debug, Clone, Default)]
-pub struct Draft {
+pub(super) struct Draft {
     /// As it was read.
     header: GroupHeader,
     basis: AssignmentBasis,

@@ -22,8 +22,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{lag, propose, propose_and_wake};
+use crate::agreement::Limit;
 use crate::defects::{self, Defect};
-use crate::hosted_group::{Ended, HostedGroup};
+use crate::kafka::Kafka;
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("kafka::partition_groups::timers");
 
@@ -49,16 +51,16 @@ struct GroupTimers {
     /// The entry that began the present phase, and when this leader first saw it.
     phase: Option<(LogIndex, Instant)>,
     /// By member id.
-    heard: BTreeMap<String, Instant>,
+    last_seen: BTreeMap<String, Instant>,
     /// The members that have a step to take, each with its epoch and when this leader first saw that.
     behind: BTreeMap<String, (u32, Instant)>,
 }
 
 /// Renews the session of a member that the state has.
-pub(super) fn heard(hosted: &HostedGroup, group: &str, member: &str) {
-    let mut timers = hosted.partition_groups.timers.lock();
+pub(super) fn record_heartbeat(kafka: &Kafka, group: &str, member: &str) {
+    let mut timers = kafka.partition_groups.timers.lock();
     // Without a timer, the next check starts one.
-    if let Some(at) = timers.groups.get_mut(group).and_then(|group| group.heard.get_mut(member))
+    if let Some(at) = timers.groups.get_mut(group).and_then(|group| group.last_seen.get_mut(member))
         && !defects::is_active(Defect::SessionNotRenewed)
     {
         *at = Instant::now();
@@ -88,15 +90,15 @@ impl Timers {
 impl GroupTimers {
     fn check(&mut self, now: Instant, view: &PartitionGroupView) -> Option<Command> {
         let has_passed = |since: Instant, ms: u32| now >= since + Duration::from_millis(ms.into());
-        let (mut before, mut silent) = (std::mem::take(&mut self.heard), Vec::new());
+        let (mut before, mut silent) = (std::mem::take(&mut self.last_seen), Vec::new());
         for member in &view.members {
             let profile = &member.profile;
             let known = before.remove_entry(&profile.id).filter(|_| !member.is_joining);
-            let (id, heard) = known.unwrap_or_else(|| (profile.id.clone(), now));
-            if !member.is_joining && has_passed(heard, profile.session_timeout_ms) {
+            let (id, last_seen) = known.unwrap_or_else(|| (profile.id.clone(), now));
+            if !member.is_joining && has_passed(last_seen, profile.session_timeout_ms) {
                 silent.push((id.clone(), profile.request));
             }
-            self.heard.insert(id, heard);
+            self.last_seen.insert(id, last_seen);
         }
         let mut before = std::mem::take(&mut self.behind);
         for (member, own) in view.members.iter().zip(view.assignment.iter().flat_map(|of| &of.ownership)) {
@@ -132,42 +134,45 @@ impl GroupTimers {
 }
 
 /// Runs the timers and samples the lag while this node leads the home group.
-pub async fn coordinate_partition_groups(hosted: Weak<HostedGroup>, edge: Edge) {
+pub(crate) async fn coordinate_partition_groups(kafka: Weak<Kafka>, edge: Edge) {
     // Neither delays the timers: one waits for other broker groups, and the other for the log.
     let (mut sampling, mut proposing) = (JoinSet::new(), JoinSet::new());
     let (mut sampled_at, mut retained_at, mut pause) = (Instant::now(), Instant::now(), IDLE_TICK);
     loop {
         tokio::time::sleep(pause).await;
-        let Some(hosted) = hosted.upgrade() else { return };
-        if !hosted.leads() || !hosted.state.has_partition_groups() {
-            *hosted.partition_groups.timers.lock() = Timers::default();
-            *hosted.partition_groups.lags.lock() = lag::Sampled::default();
+        let Some(kafka) = kafka.upgrade() else { return };
+        if !kafka.kernel.leads() || !kafka.kernel.state.has_partition_groups() {
+            *kafka.partition_groups.timers.lock() = Timers::default();
+            *kafka.partition_groups.lags.lock() = lag::Sampled::default();
             pause = IDLE_TICK;
             continue;
         }
         pause = TICK;
-        let (now, groups) = (Instant::now(), hosted.state.active_partition_groups());
-        let due = hosted.partition_groups.timers.lock().check(hosted.term(), now, &groups);
+        let (now, groups) = (Instant::now(), kafka.kernel.state.active_partition_groups());
+        let due = kafka.partition_groups.timers.lock().check(kafka.kernel.term(), now, &groups);
         while sampling.try_join_next().is_some() || proposing.try_join_next().is_some() {}
         let checks_retention = now >= retained_at + RETENTION_INTERVAL;
         if proposing.is_empty() && (checks_retention || !due.is_empty()) {
             retained_at = if checks_retention { now } else { retained_at };
-            let hosted = hosted.clone();
+            let kafka = kafka.clone();
             proposing.spawn(async move {
-                if let Err(ended) = propose_due(&hosted, due, checks_retention).await {
-                    tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?ended, "failed to expire members or offsets; will retry");
+                if let Err(ended) = propose_due(&kafka, due, checks_retention).await {
+                    tracing::debug!(
+                        target: LOG_TARGET, group = %kafka.kernel.name, ?ended,
+                        "failed to expire members or offsets; will retry"
+                    );
                 }
             });
         }
         if sampling.is_empty() && now >= sampled_at + LAG_INTERVAL {
             sampled_at = now;
-            sampling.spawn(lag::sample(hosted, edge.clone()));
+            sampling.spawn(lag::sample(kafka, edge.clone()));
         }
     }
 }
 
 async fn propose_due(
-    hosted: &HostedGroup,
+    kafka: &Kafka,
     due: Vec<(String, Command)>,
     checks_retention: bool,
 ) -> Result<(), Ended> {
@@ -180,21 +185,24 @@ async fn propose_due(
                 "removing members whose sessions or revocations have timed out"
             ),
             _ => {
-                tracing::info!(target: LOG_TARGET, consumer_group = ?group, "a rebalance has timed out; continuing without the late members")
+                tracing::info!(
+                    target: LOG_TARGET, consumer_group = ?group,
+                    "a rebalance has timed out; continuing without the late members"
+                )
             }
         }
         // A refusal means that the group is gone.
-        drop(propose_and_wake(hosted, &group, command).await?);
+        drop(propose_and_wake(kafka, &group, command).await?);
     }
-    if !checks_retention || !hosted.may_delete() {
+    if !checks_retention || !kafka.kernel.may_delete() {
         return Ok(());
     }
-    let pauses = hosted.pauses();
+    let pauses = kafka.kernel.pauses();
     let before = |ms: u64| pauses.cutoff(ms);
-    let own_ms = hosted.settings.auto_creation.offsets_retention_ms;
-    let retention_ms = hosted.limit(crate::agreement::Limit::OffsetsRetentionS, 1_000, own_ms);
+    let own_ms = kafka.kernel.settings.auto_creation.offsets_retention_ms;
+    let retention_ms = kafka.kernel.limit(Limit::OffsetsRetentionS, 1_000, own_ms);
     let with_offsets_before = if retention_ms == 0 { UnixMillis(0) } else { before(retention_ms) };
-    let groups = hosted.state.idle_partition_groups(
+    let groups = kafka.kernel.state.idle_partition_groups(
         with_offsets_before,
         before(UNUSED_GROUP_MS),
         EXPIRED_PER_ENTRY_MAX,
@@ -206,7 +214,7 @@ async fn propose_due(
             consumer_groups = ?Vec::from_iter(groups.iter().map(|(name, _)| name).take(32)),
             "removing unused consumer groups and their offsets (consumer_groups.offsets_retention_s)"
         );
-        drop(propose(hosted, Command::ExpirePartitionGroups(ExpirePartitionGroups { groups })).await?);
+        drop(propose(&kafka.kernel, Command::ExpirePartitionGroups(ExpirePartitionGroups { groups })).await?);
     }
     Ok(())
 }

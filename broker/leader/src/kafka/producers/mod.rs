@@ -3,7 +3,7 @@
 //! Apply makes every decision. [`wire`] converts requests and results, and [`sweep`] ends the transactions that
 //! their producers have abandoned.
 
-mod sweep;
+pub(crate) mod sweep;
 mod wire;
 
 use ledgermq_common::QueueId;
@@ -13,8 +13,8 @@ use ledgermq_proto::forward as pb;
 use ledgermq_state::command::{Marker, TransactionSerial};
 use ledgermq_state::{Answer, Command, CoordinatorOutcome, ParticipantOutcome, ProducerRejection};
 
-pub use self::sweep::sweep_transactions;
-use crate::hosted_group::{Ended, HostedGroup, unexpected};
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
 
 const LOG_TARGET: &str = log_target!("kafka::producers");
 
@@ -22,7 +22,7 @@ const IDS_PER_PAGE: usize = 1_000;
 /// The producers of one queue that a response lists.
 const LISTED_PRODUCERS_MAX: usize = 50_000;
 
-pub(crate) async fn execute(hosted: &HostedGroup, request: &ProducerRequest) -> Result<GroupResponse, Ended> {
+pub(crate) async fn execute(kernel: &Kernel, request: &ProducerRequest) -> Result<GroupResponse, Ended> {
     let reply = |reply| Ok(GroupResponse::Producer(reply));
     let command = match request {
         ProducerRequest::Init(init) => Command::InitProducer(wire::read_init(init)?),
@@ -34,38 +34,41 @@ pub(crate) async fn execute(hosted: &HostedGroup, request: &ProducerRequest) -> 
             Command::CompleteTransaction(TransactionSerial { serial: *serial })
         }
         ProducerRequest::FindSerial(name) => {
-            return reply(ProducerReply::Serial(hosted.state.transaction_serial(name).unwrap_or(0)));
+            return reply(ProducerReply::Serial(kernel.state.transaction_serial(name).unwrap_or(0)));
         }
         ProducerRequest::IsLive(serial) => {
-            return reply(ProducerReply::IsLive(hosted.state.is_transaction_live(*serial)));
+            return reply(ProducerReply::IsLive(kernel.state.is_transaction_live(*serial)));
         }
         ProducerRequest::Describe(name) => {
-            let ids = hosted.state.transactional_id(name).map(wire::write_id).into_iter().collect();
+            let ids = kernel.state.transactional_id(name).map(wire::write_id).into_iter().collect();
             return reply(ProducerReply::TransactionalIds(pb::TransactionalIds { ids, has_more: false }));
         }
         ProducerRequest::ListAfter(after) => {
-            let page = hosted.state.transactional_ids(after, IDS_PER_PAGE);
+            let page = kernel.state.transactional_ids(after, IDS_PER_PAGE);
             let (has_more, ids) =
                 (page.len() == IDS_PER_PAGE, page.into_iter().map(wire::write_id).collect());
             return reply(ProducerReply::TransactionalIds(pb::TransactionalIds { ids, has_more }));
         }
-        ProducerRequest::ListProducers(list) => return reply(list_producers(hosted, list)?),
+        ProducerRequest::ListProducers(list) => return reply(list_producers(kernel, list)?),
         ProducerRequest::Open(open) => {
             let begin = wire::read_open(open)?;
             // Each further partition of a transaction repeats this step.
-            if !hosted.state.has_begun_transaction(&begin) {
-                participate(hosted, Command::BeginTransaction(begin)).await?;
+            if !kernel.state.has_begun_transaction(&begin) {
+                participate(kernel, Command::BeginTransaction(begin)).await?;
             }
             return Ok(GroupResponse::Done);
         }
         ProducerRequest::WriteMarkers(markers) => {
-            participate(hosted, Command::WriteMarkers(wire::read_markers(markers)?)).await?;
+            participate(kernel, Command::WriteMarkers(wire::read_markers(markers)?)).await?;
             return Ok(GroupResponse::Done);
         }
     };
-    let outcome = coordinate(hosted, command).await?;
+    let outcome = coordinate(kernel, command).await?;
     if outcome == CoordinatorOutcome::Rejected(ProducerRejection::Full) {
-        tracing::warn!(target: LOG_TARGET, group = %hosted.name, "open transactions have reached their limit of memory; producers wait");
+        tracing::warn!(
+            target: LOG_TARGET, group = %kernel.name,
+            "open transactions have reached their limit of memory; producers wait"
+        );
     }
     Ok(wire::write_outcome(outcome).map_or(GroupResponse::Done, GroupResponse::Producer))
 }
@@ -93,42 +96,42 @@ pub(crate) fn name_of(request: &ProducerRequest) -> &'static str {
     }
 }
 
-async fn coordinate(hosted: &HostedGroup, command: Command) -> Result<CoordinatorOutcome, Ended> {
-    match hosted.propose(command.encode(hosted.now())).await? {
+async fn coordinate(kernel: &Kernel, command: Command) -> Result<CoordinatorOutcome, Ended> {
+    match kernel.propose(command.encode(kernel.now())).await? {
         Answer::Coordinated(outcome) => Ok(outcome),
         other => Err(unexpected("a command of the transaction coordinator", &other)),
     }
 }
 
 /// Applies a step of a transaction, after aborting an orphaned one of the same producer.
-async fn participate(hosted: &HostedGroup, step: Command) -> Result<(), Ended> {
-    while let ParticipantOutcome::Orphan(abort) = propose_step(hosted, &step).await? {
-        abort_orphan(hosted, abort).await?;
+async fn participate(kernel: &Kernel, step: Command) -> Result<(), Ended> {
+    while let ParticipantOutcome::Orphan(abort) = propose_step(kernel, &step).await? {
+        abort_orphan(kernel, abort).await?;
     }
     Ok(())
 }
 
-async fn abort_orphan(hosted: &HostedGroup, abort: Marker) -> Result<(), Ended> {
-    propose_step(hosted, &Command::WriteMarkers(abort)).await?;
+async fn abort_orphan(kernel: &Kernel, abort: Marker) -> Result<(), Ended> {
+    propose_step(kernel, &Command::WriteMarkers(abort)).await?;
     tracing::warn!(
         target: LOG_TARGET,
-        group = %hosted.name,
+        group = %kernel.name,
         producer = abort.producer.producer,
         "aborted an open transaction that the coordinator does not know, as happens after a restore from a backup"
     );
     Ok(())
 }
 
-async fn propose_step(hosted: &HostedGroup, step: &Command) -> Result<ParticipantOutcome, Ended> {
-    match hosted.propose(step.encode(hosted.now())).await? {
+async fn propose_step(kernel: &Kernel, step: &Command) -> Result<ParticipantOutcome, Ended> {
+    match kernel.propose(step.encode(kernel.now())).await? {
         Answer::Participated(outcome) => Ok(outcome),
         other => Err(unexpected("a step of a transaction", &other)),
     }
 }
 
-fn list_producers(hosted: &HostedGroup, list: &ListProducers) -> Result<ProducerReply, Refused> {
-    let topic = hosted.state.topic(&list.topic).ok_or_else(|| topic_not_found(&list.topic))?;
-    let active = hosted.state.active_producers(topic.id, QueueId(list.queue), LISTED_PRODUCERS_MAX + 1);
+fn list_producers(kernel: &Kernel, list: &ListProducers) -> Result<ProducerReply, Refused> {
+    let topic = kernel.state.topic(&list.topic).ok_or_else(|| topic_not_found(&list.topic))?;
+    let active = kernel.state.active_producers(topic.id, QueueId(list.queue), LISTED_PRODUCERS_MAX + 1);
     if active.len() > LISTED_PRODUCERS_MAX {
         let why = format!("the queue has more than the {LISTED_PRODUCERS_MAX} producers that can be listed");
         return Err(Refused::new(Code::PayloadTooLarge, why));

@@ -19,7 +19,8 @@ use ledgermq_state::command::{Marker, TransactionSerial};
 use ledgermq_state::{Command, CoordinatorOutcome, DecidedTransaction, DueTransaction};
 
 use super::{abort_orphan, coordinate, participate, wire};
-use crate::hosted_group::{Ended, HostedGroup};
+use crate::kernel::Kernel;
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("kafka::producers::sweep");
 
@@ -29,59 +30,65 @@ const GRACE_MS: u64 = 1_000;
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSACTIONS_IN_FLIGHT_MAX: usize = 256;
 
-pub async fn sweep_transactions(hosted: Weak<HostedGroup>, edge: Edge) {
+pub(crate) async fn sweep_transactions(kernel: Weak<Kernel>, edge: Edge) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let Some(hosted) = hosted.upgrade() else { return };
-        if hosted.leads() && !hosted.holds_requests() {
-            let due = hosted.state.abandoned_transactions(hosted.now(), GRACE_MS);
+        let Some(kernel) = kernel.upgrade() else { return };
+        if kernel.leads() && !kernel.holds_requests() {
+            let due = kernel.state.abandoned_transactions(kernel.now(), GRACE_MS);
             stream::iter(due)
-                .for_each_concurrent(TRANSACTIONS_IN_FLIGHT_MAX, |due| end(&hosted, &edge, due))
+                .for_each_concurrent(TRANSACTIONS_IN_FLIGHT_MAX, |due| end(&kernel, &edge, due))
                 .await;
         }
     }
 }
 
-async fn end(hosted: &HostedGroup, edge: &Edge, due: DueTransaction) {
+async fn end(kernel: &Kernel, edge: &Edge, due: DueTransaction) {
     let ended = match due {
-        DueTransaction::TimedOut { serial } => time_out(hosted, edge, serial).await,
-        DueTransaction::Decided(decided) => finish(hosted, edge, decided).await,
-        DueTransaction::Overdue(abort) => abort_if_unknown(hosted, edge, abort).await,
+        DueTransaction::TimedOut { serial } => time_out(kernel, edge, serial).await,
+        DueTransaction::Decided(decided) => finish(kernel, edge, decided).await,
+        DueTransaction::Overdue(abort) => abort_if_unknown(kernel, edge, abort).await,
     };
     if let Err(why) = ended {
-        tracing::debug!(target: LOG_TARGET, group = %hosted.name, ?why, "failed to end an abandoned transaction; will retry");
+        tracing::debug!(
+            target: LOG_TARGET, group = %kernel.name, ?why,
+            "failed to end an abandoned transaction; will retry"
+        );
     }
 }
 
-async fn time_out(hosted: &HostedGroup, edge: &Edge, serial: u64) -> Result<(), Ended> {
+async fn time_out(kernel: &Kernel, edge: &Edge, serial: u64) -> Result<(), Ended> {
     let time_out = Command::TimeOutTransaction(TransactionSerial { serial });
-    let CoordinatorOutcome::Decided(decided) = coordinate(hosted, time_out).await? else { return Ok(()) };
+    let CoordinatorOutcome::Decided(decided) = coordinate(kernel, time_out).await? else { return Ok(()) };
     let producer = decided.marker.producer.producer;
-    tracing::info!(target: LOG_TARGET, group = %hosted.name, producer, "aborting a transaction that has exceeded its timeout");
-    finish(hosted, edge, decided).await
+    tracing::info!(
+        target: LOG_TARGET, group = %kernel.name, producer,
+        "aborting a transaction that has exceeded its timeout"
+    );
+    finish(kernel, edge, decided).await
 }
 
-async fn finish(hosted: &HostedGroup, edge: &Edge, decided: DecidedTransaction) -> Result<(), Ended> {
+async fn finish(kernel: &Kernel, edge: &Edge, decided: DecidedTransaction) -> Result<(), Ended> {
     let DecidedTransaction { marker, participants: mut others } = decided;
-    if let Some(position) = others.iter().position(|group| group == hosted.name.as_str()) {
+    if let Some(position) = others.iter().position(|group| group == kernel.name.as_str()) {
         others.remove(position);
-        participate(hosted, Command::WriteMarkers(marker)).await?;
+        participate(kernel, Command::WriteMarkers(marker)).await?;
     }
     let markers = ProducerRequest::WriteMarkers(wire::write_markers(marker));
     edge.kafka().tell_participants(&CallContext::internal(STEP_TIMEOUT), &others, markers).await?;
-    coordinate(hosted, Command::CompleteTransaction(TransactionSerial { serial: marker.serial }))
+    coordinate(kernel, Command::CompleteTransaction(TransactionSerial { serial: marker.serial }))
         .await
         .map(drop)
 }
 
 /// The coordinator completes a transaction only after its markers are written. So if it does not know this one,
 /// either the markers have just arrived and the abort has no effect, or they never will.
-async fn abort_if_unknown(hosted: &HostedGroup, edge: &Edge, abort: Marker) -> Result<(), Ended> {
-    let is_live = hosted.state.is_transaction_live(abort.serial)
+async fn abort_if_unknown(kernel: &Kernel, edge: &Edge, abort: Marker) -> Result<(), Ended> {
+    let is_live = kernel.state.is_transaction_live(abort.serial)
         || edge.kafka().is_transaction_live(&CallContext::internal(STEP_TIMEOUT), abort.serial).await?;
-    if is_live || !hosted.state.is_transaction_open(abort) {
+    if is_live || !kernel.state.is_transaction_open(abort) {
         Ok(())
     } else {
-        abort_orphan(hosted, abort).await
+        abort_orphan(kernel, abort).await
     }
 }

@@ -18,7 +18,7 @@ use ledgermq_state::{
     TransactionalIdView,
 };
 
-use crate::kafka::partition_groups::{read_offsets, write_refusal};
+use crate::kafka::partition_groups::convert::{read_offsets, write_refusal};
 
 /// The limit on every name of a command.
 const NAME_BYTES_MAX: usize = TRANSACTIONAL_ID_BYTES_MAX;

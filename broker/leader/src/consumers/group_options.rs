@@ -1,0 +1,89 @@
+//! The options of RocketMQ's subscription groups, on the leader: setting, listing and enforcing them.
+
+use ledgermq_common::limits::GROUP_DISPLAYED_BYTES_MAX;
+use ledgermq_edge::request::consumption::{self, GroupOptionsPage, ListGroupOptions};
+use ledgermq_edge::request::{Code, GroupResponse, Refused};
+use ledgermq_state::{Answer, Command, ConsumerGroupId, ConsumerGroupView, SetGroupOptions};
+
+use crate::kernel::Kernel;
+use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::leadership::barrier;
+
+const GROUPS_PER_PAGE_MAX: usize = 256;
+
+pub(crate) async fn set(
+    kernel: &Kernel,
+    asked: &consumption::SetGroupOptions,
+) -> Result<GroupResponse, Ended> {
+    let (name, bytes) = (asked.consumer_group.as_str(), asked.options.displayed.len());
+    if bytes > GROUP_DISPLAYED_BYTES_MAX {
+        let message = format!(
+            "the configuration of consumer group {name} has {bytes} bytes; the limit is \
+             {GROUP_DISPLAYED_BYTES_MAX}: set fewer attributes"
+        );
+        return Err(Refused::new(Code::BadRequest, message).into());
+    }
+    let options = asked.options.clone();
+    barrier(kernel).await?;
+    let group = kernel.state.consumer_group(name).ok_or_else(|| {
+        Refused::new(Code::ConsumerGroupNotFound, format!("consumer group \"{name}\" does not exist"))
+    })?;
+    if options == kernel.state.group_options(group.id) {
+        return Ok(GroupResponse::Done);
+    }
+    let command = Command::SetGroupOptions(SetGroupOptions { consumer_group: group.id, options });
+    match kernel.propose(command.encode(kernel.now())).await? {
+        Answer::ConsumerGroup { .. } => Ok(GroupResponse::Done),
+        other => Err(unexpected("SetGroupOptions", &other)),
+    }
+}
+
+pub(crate) async fn list(kernel: &Kernel, asked: &ListGroupOptions) -> Result<GroupResponse, Ended> {
+    barrier(kernel).await?;
+    let state = &kernel.state;
+    let mut found = if asked.consumer_group.is_empty() {
+        state.groups_with_options(ConsumerGroupId(asked.from), GROUPS_PER_PAGE_MAX + 1)
+    } else {
+        let group = state.consumer_group(&asked.consumer_group);
+        group.map(|group| (group.id, state.group_options(group.id))).into_iter().collect()
+    };
+    let next = found.get(GROUPS_PER_PAGE_MAX).map(|(id, _)| id.get());
+    found.truncate(GROUPS_PER_PAGE_MAX);
+    let named = |(id, options)| Some((state.consumer_group_by_id(id)?.name, options));
+    let groups = found.into_iter().filter_map(named).collect();
+    Ok(GroupResponse::GroupOptions(GroupOptionsPage { groups, next }))
+}
+
+/// Rejects a pull or receive that the options of the group forbid.
+pub(crate) fn check_consume(
+    kernel: &Kernel,
+    group: &ConsumerGroupView,
+    is_broadcast: bool,
+) -> Result<(), Refused> {
+    let options = kernel.state.group_options(group.id);
+    let field = if options.consume_disabled {
+        "consumeEnable"
+    } else if is_broadcast && options.broadcast_disabled {
+        "consumeBroadcastEnable"
+    } else {
+        return Ok(());
+    };
+    let name = &group.name;
+    let message = format!(
+        "consumer group {name} may not consume: {field} is false; set it to true in the configuration of the subscription group"
+    );
+    Err(Refused::new(Code::Forbidden, message))
+}
+
+/// Rejects a pull or receive of a topic that is forbidden to the group.
+pub(crate) fn check_topic(kernel: &Kernel, group: &ConsumerGroupView, topic: &str) -> Result<(), Refused> {
+    if !kernel.state.is_topic_forbidden(group.id, topic) {
+        return Ok(());
+    }
+    let message = format!(
+        "consumer group {} is forbidden to read topic {topic}; an administrator can allow it with \
+         updateAndGetGroupReadForbidden",
+        group.name
+    );
+    Err(Refused::new(Code::Forbidden, message))
+}

@@ -1,0 +1,65 @@
+//! Consumption by leases: receives, acknowledgements, renewals, dead letters and lite subscriptions.
+
+pub(crate) mod acknowledge;
+mod arrivals;
+pub(crate) mod dead_letters;
+mod gate;
+pub(crate) mod lite;
+pub(crate) mod order_keys;
+pub(crate) mod receive;
+mod release;
+pub(crate) mod renewal;
+
+use std::sync::Arc;
+
+use self::arrivals::Arrivals;
+use self::gate::DeliveryGate;
+use self::lite::TakeoverNotices;
+use self::order_keys::OrderKeys;
+use crate::consumers::Consumers;
+use crate::coordinator::Coordinator;
+use crate::kernel::Kernel;
+use crate::offsets::Offsets;
+use crate::topics::Topics;
+use crate::traffic::History;
+
+pub(crate) struct Delivery {
+    kernel: Arc<Kernel>,
+    history: Arc<History>,
+    consumers: Arc<Consumers>,
+    topics: Arc<Topics>,
+    offsets: Arc<Offsets>,
+    coordinator: Arc<Coordinator>,
+    arrivals: Arc<Arrivals>,
+    gate: DeliveryGate,
+    order_keys: OrderKeys,
+    takeover_notices: TakeoverNotices,
+}
+
+impl Delivery {
+    pub(crate) fn new(
+        kernel: &Arc<Kernel>,
+        history: &Arc<History>,
+        consumers: &Arc<Consumers>,
+        topics: &Arc<Topics>,
+        offsets: &Arc<Offsets>,
+        coordinator: &Arc<Coordinator>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            history: Arc::clone(history),
+            consumers: Arc::clone(consumers),
+            topics: Arc::clone(topics),
+            offsets: Arc::clone(offsets),
+            coordinator: Arc::clone(coordinator),
+            arrivals: Arc::default(),
+            gate: DeliveryGate::default(),
+            order_keys: OrderKeys::default(),
+            takeover_notices: TakeoverNotices::default(),
+        })
+    }
+
+    pub(crate) fn order_keys(&self) -> &OrderKeys {
+        &self.order_keys
+    }
+}

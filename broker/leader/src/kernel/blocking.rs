@@ -1,0 +1,27 @@
+//! Where blocking work runs, such as reads of mapped files and scans of every queue: not on a thread that serves
+//! requests. A simulation has no other threads, and does it in place.
+
+use ledgermq_edge::request::NotExecuted;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Beside {
+    BlockingThreads,
+    InPlace,
+}
+
+impl Beside {
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotExecuted> {
+        match self {
+            Self::BlockingThreads => {
+                tokio::task::spawn_blocking(work).await.map_err(|error| match error.try_into_panic() {
+                    Ok(panic) => std::panic::resume_unwind(panic),
+                    Err(_) => NotExecuted::Stopping,
+                })
+            }
+            Self::InPlace => Ok(work()),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Frees disk space: expires, compacts and relocates messages, and releases the log.
+
+mod evacuation;
+pub(crate) mod expiry;
+mod relocation;
+mod sealing;
+pub(crate) mod size_limit;
+mod waiting_retries;
+
+use std::sync::Arc;
+
+use ledgermq_common::PhysicalOffset;
+use parking_lot::Mutex;
+
+use self::expiry::LastLook;
+use crate::consumers::Consumers;
+use crate::kernel::Kernel;
+
+pub(crate) struct Retainer {
+    kernel: Arc<Kernel>,
+    consumers: Arc<Consumers>,
+    /// What the last retention pass found; stale on a replica that no longer leads.
+    last_pass: Mutex<LastLook>,
+    unarchived_from: Mutex<Option<PhysicalOffset>>,
+}
+
+impl Retainer {
+    pub(crate) fn new(kernel: &Arc<Kernel>, consumers: &Arc<Consumers>) -> Arc<Self> {
+        Arc::new(Self {
+            kernel: Arc::clone(kernel),
+            consumers: Arc::clone(consumers),
+            last_pass: Mutex::default(),
+            unarchived_from: Mutex::default(),
+        })
+    }
+}
