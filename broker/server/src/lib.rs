@@ -1,10 +1,20 @@
 //! A LedgerMQ broker process.
 //!
-//! `execution` is what a leader does for a request, `process` everything around it: directories, ports,
-//! announcements, shutdown. What a request changes is applied by `ledgermq_state`, on every replica alike.
+//! [`execution`] is the crate `ledgermq_leader`: what a leader does for a request. What a request changes is applied
+//! by `ledgermq_state`, on every replica alike. This crate is everything around them; a folder imports only those
+//! above it.
+//!
+//! | Folder | Content |
+//! |---|---|
+//! | `node` | the data directory, the cluster map, the replicas and their repair, and the balancing of leaders |
+//! | [`offline`] | recovery and export, without a running broker |
+//! | `admin` | membership, upgrades, backups and the archive |
+//! | `http` | health and metrics |
+//! | [`process`] | startup, ports, announcements, restore and shutdown |
 
 mod admin;
 mod http;
+mod node;
 pub mod offline;
 pub mod process;
 

@@ -43,6 +43,20 @@ const LEADER: &str = "
     hosted
     lib";
 
+const SERVER: &str = "
+    execution config defects memory metrics
+    node
+    offline
+    admin
+    http
+    process
+    lib";
+
+#[test]
+fn the_server_is_layered() {
+    check_layers("broker/server/src", SERVER, &[]);
+}
+
 #[test]
 fn the_leader_is_layered() {
     check_layers("broker/leader/src", LEADER, &[]);

@@ -23,7 +23,7 @@ use tonic::{Request, Status};
 use super::at_leader::{AtLeader, confirm_leadership, not_done};
 use super::{rosters, status};
 use crate::execution::{HostedGroup, roster};
-use crate::process::Node;
+use crate::node::Node;
 
 pub fn check_known(node: &Node, name: &str) -> Result<()> {
     if node.map().groups.iter().any(|group| group.name == name) {

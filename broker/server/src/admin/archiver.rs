@@ -38,8 +38,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::at_leader;
 use super::backup::LogCopy;
 use crate::execution::HostedGroup;
-use crate::process::Node;
-use crate::process::archive::{Archive, ArchiveStatus};
+use crate::node::Node;
+use crate::node::archive::{Archive, ArchiveStatus};
 
 const TICK: Duration = Duration::from_secs(1);
 /// A follower reads the archive once in this many upload intervals.

@@ -30,10 +30,10 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::LocalNode;
-use super::peers::admin_of;
 use crate::config::GroupEntry;
 use crate::execution::{Ended, HostedGroup};
-use crate::process::{ClusterMap, Node};
+use crate::node::peers::admin_of;
+use crate::node::{ClusterMap, Node};
 
 /// A leader that transfers its leadership has a successor before it responds, and only its response confirms that.
 const GRACE: Duration = Duration::from_secs(1);

@@ -31,8 +31,8 @@ use tonic::{Request, Status};
 use super::at_leader::{AtLeader, confirm_leadership};
 use super::incomplete;
 use crate::execution::HostedGroup;
+use crate::node::Node;
 use crate::offline::backup::{base_to_wire, entry_to_wire};
-use crate::process::Node;
 
 const PIECES_AHEAD: usize = 2;
 

@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::peers::admin_of;
 use crate::config::{BrokerConfig, NodeEntry, SHARED_KEYS};
 use crate::execution::agreement::{Agreement, ClockRecord, Profile, SharedSettings, Verdict};
-use crate::process::Node;
+use crate::node::Node;
+use crate::node::peers::admin_of;
 
 const FILE: &str = "clock";
 const INTERVAL: Duration = Duration::from_secs(2);

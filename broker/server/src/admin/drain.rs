@@ -8,8 +8,8 @@ use ledgermq_grpc::admin::error_of;
 use ledgermq_proto::admin::{DrainNodeRequest, DrainNodeResponse};
 use tonic::Code;
 
-use super::peers::admin_of;
-use crate::process::{Node, drain};
+use crate::node::peers::admin_of;
+use crate::node::{Node, drain};
 
 pub async fn run(
     node: &Node,

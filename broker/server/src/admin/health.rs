@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::peers::admin_of;
 use crate::execution::agreement::Verdict;
-use crate::process::stalls::Index;
-use crate::process::{ClusterMap, Node};
+use crate::node::peers::admin_of;
+use crate::node::stalls::Index;
+use crate::node::{ClusterMap, Node};
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_700);
 const CERTIFICATE_NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;

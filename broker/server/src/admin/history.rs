@@ -16,7 +16,7 @@ use ledgermq_proto::admin::{GroupOperation, GroupOperationResult, Inspection};
 use tokio::time::sleep;
 
 use crate::execution::{History, HostedGroup};
-use crate::process::Node;
+use crate::node::Node;
 
 /// A follower asks this long after the leader was due to take its sample.
 const COPY_DELAY: Duration = Duration::from_millis(500);

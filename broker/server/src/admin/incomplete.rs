@@ -17,10 +17,10 @@ use ledgermq_common::{NodeId, features};
 use ledgermq_proto::admin::{ReadBackupRequest, RejoinReplicaRequest, Replica};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::peers::admin_of;
 use super::status;
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
+use crate::node::peers::admin_of;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const STEP_WITHIN: Duration = Duration::from_secs(3);

@@ -35,7 +35,7 @@ use super::at_leader::{AtLeader, confirm_leadership, not_done};
 use super::{incomplete, rosters, status};
 use crate::execution::HostedGroup;
 use crate::execution::roster::{self, Change, Members};
-use crate::process::{MapKeeper, Node};
+use crate::node::{MapKeeper, Node};
 
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
 const OPEN_POLL: Duration = Duration::from_millis(50);

@@ -5,7 +5,6 @@ mod add_group;
 mod archiver;
 mod at_leader;
 mod backup;
-pub mod balancer;
 pub mod comparison;
 mod counters;
 mod drain;
@@ -13,7 +12,6 @@ mod health;
 mod history;
 mod incomplete;
 mod members;
-mod peers;
 mod rejoin;
 mod remoting_clients;
 pub mod rosters;
@@ -41,7 +39,7 @@ pub use self::history::keep_history;
 pub use self::incomplete::needs_replacement;
 pub use self::statistics::Sampler;
 pub use self::upgrade::begin_at_newest_level;
-use crate::process::Node;
+use crate::node::Node;
 
 pub fn service(edge: Edge, node: Arc<Node>, sampler: Arc<Sampler>, schemas: Schemas) -> AdminService {
     AdminService::new(edge.clone(), Arc::new(LocalNode { edge, node, sampler, schemas }))

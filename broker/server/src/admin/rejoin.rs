@@ -24,7 +24,7 @@ use tonic::{Request, Status};
 
 use super::at_leader::AtLeader;
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
 
 impl AtLeader for RejoinReplicaRequest {
     type Response = RejoinReplicaResponse;

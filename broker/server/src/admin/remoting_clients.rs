@@ -22,8 +22,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::LocalNode;
-use super::peers::{NODE_ANSWER_TIMEOUT, admin_at, others};
-use crate::process::Node;
+use crate::node::Node;
+use crate::node::peers::{NODE_ANSWER_TIMEOUT, admin_at, others};
 
 /// The header fields by which the requests about a consumer name its group.
 const CONSUMER_GROUP_FIELDS: [&str; 2] = ["consumerGroup", "group"];

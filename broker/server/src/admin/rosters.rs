@@ -27,9 +27,9 @@ use ledgermq_state::RosterNode;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use super::peers::{NODE_ANSWER_TIMEOUT, others};
 use crate::execution::HostedGroup;
-use crate::process::{ClusterMap, MapKeeper, Node, Report};
+use crate::node::peers::{NODE_ANSWER_TIMEOUT, others};
+use crate::node::{ClusterMap, MapKeeper, Node, Report};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOKS_PER_EXCHANGE: u64 = 5;

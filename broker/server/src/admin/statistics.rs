@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::counters::{self, Consumption, History};
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_MAX: usize = 61;

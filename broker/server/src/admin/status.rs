@@ -17,10 +17,10 @@ use ledgermq_proto::admin::{
 use ledgermq_state::StateDigest;
 use tonic::transport::Channel;
 
-use super::peers::{NODE_ANSWER_TIMEOUT, channel_to, is_from};
 use crate::config::NodeEntry;
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
+use crate::node::peers::{NODE_ANSWER_TIMEOUT, channel_to, is_from};
 
 pub fn node(node: &Node) -> NodeStatusResponse {
     let mut groups: Vec<GroupRow> = node

@@ -21,9 +21,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::at_leader::{AtLeader, confirm_leadership};
-use super::balancer::respect_transfer;
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
+use crate::node::balancer::respect_transfer;
 
 impl AtLeader for TransferLeadershipRequest {
     type Response = TransferLeadershipResponse;

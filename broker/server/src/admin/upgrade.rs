@@ -33,7 +33,7 @@ use tonic::{Code, Request, Status};
 use super::at_leader::{AtLeader, not_done};
 use super::status;
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
 
 /// The first requests of a new group wait no longer for a member that is silent.
 const BEGINS_WITHIN: Duration = Duration::from_secs(2);

@@ -12,8 +12,8 @@ use ledgermq_raft_store::GroupStatus;
 use ledgermq_state::RetentionView;
 
 use crate::execution::HostedGroup;
-use crate::process::Node;
-use crate::process::stalls::Index;
+use crate::node::Node;
+use crate::node::stalls::Index;
 
 const CONSUMPTION_SERIES_MAX: usize = 20_000;
 
@@ -54,7 +54,7 @@ pub fn expose(node: &Arc<Node>) -> String {
     super::devices::expose(node.hosted_groups(), &mut out);
     expose_raft(&statuses, &mut out);
     expose_stalls(node, &mut out);
-    crate::admin::balancer::expose(node, &mut out);
+    crate::node::balancer::expose(node, &mut out);
     expose_syncs(&statuses, &mut out);
     expose_disks(node, &statuses, &mut out);
     out.by_label(

@@ -26,8 +26,8 @@ use ledgermq_common::GroupId;
 use tokio::net::TcpListener;
 
 use crate::admin::comparison::{clock_problem, pause_notice};
-use crate::process::Node;
-use crate::process::stalls::Index;
+use crate::node::Node;
+use crate::node::stalls::Index;
 
 /// A follower that has this many committed entries still to apply is not ready: it would serve
 /// old routes, and a leader made of it would have to catch up first.

@@ -32,7 +32,7 @@ use ledgermq_raft_store::store::{Identity, OpenError};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::config::{BrokerConfig, GroupEntry};
-use crate::process::StartError;
+use crate::node::StartError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {

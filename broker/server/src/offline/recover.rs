@@ -43,7 +43,7 @@ use super::replay::Contents;
 use super::{OfflineError, Source, SourceLog, log_directory};
 use crate::config::{AccessMode, BrokerConfig, GROUP_MEMBERS_MAX};
 use crate::execution::roster;
-use crate::process::{ClusterMap, MapKeeper, StartError};
+use crate::node::{ClusterMap, MapKeeper, StartError};
 
 /// An empty file beside a log that only this node may have.
 pub(crate) const NOT_REPLICATED: &str = "recovered";

@@ -18,9 +18,9 @@ use ledgermq_peers::Connect;
 use ledgermq_state::{BrokerState, RouteVersion, TopicView};
 use tokio::sync::watch;
 
-use super::cluster_map::MapKeeper;
 use crate::config::TopicsSection;
 use crate::execution::{HostedGroup, describe_topic};
+use crate::node::cluster_map::MapKeeper;
 
 /// Topics created one after the other are announced together.
 const TOPIC_CHANGES_PAUSE: Duration = Duration::from_millis(200);

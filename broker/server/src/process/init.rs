@@ -16,9 +16,9 @@ use ledgermq_raft_store::io::ReadOnlyDisk;
 use ledgermq_raft_store::offline::StoppedLog;
 use ledgermq_raft_store::store::OpenError;
 
-use super::StartError;
-use super::data_dir::DataDir;
 use crate::config::{BrokerConfig, GroupEntry};
+use crate::node::StartError;
+use crate::node::data_dir::DataDir;
 use crate::offline::probe::{Probed, probe};
 use crate::offline::{OfflineError, check_hosted, log_directory};
 

@@ -7,7 +7,7 @@ use ledgermq_kafka_front::Front;
 use ledgermq_listener::ClientListener;
 use tokio_util::sync::CancellationToken;
 
-use super::Node;
+use crate::node::Node;
 
 /// Serves the port until `closing`; returns when the requests in flight have their responses.
 pub async fn serve(

@@ -19,35 +19,21 @@
 //! | a full disk | none: a group waits for the little it needs to open, and a running broker refuses messages |
 //! | a step of the stop takes too long | the next one begins; the steps after the drain take at most ten seconds |
 
-mod access;
 mod announce;
-pub mod archive;
-mod closed_groups;
-mod cluster_map;
-mod data_dir;
-mod diverged_logs;
-mod divergence;
-pub mod drain;
-mod frame_repair;
-mod groups;
 pub mod init;
 mod kafka;
-mod known_groups;
 mod mqtt;
-mod node;
 mod ports;
 mod raft_runtime;
 mod remoting;
-mod repair;
 pub mod restore;
 mod spare_room;
-pub mod stalls;
 mod supervisor;
 mod topology;
 mod web;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,9 +49,9 @@ use ledgermq_edge::routing::forward::server::forward_service_with;
 use ledgermq_grpc::admin as grpc_admin;
 use ledgermq_grpc::route::RouteEndpointsError;
 use ledgermq_grpc::{Front, FrontConfig};
+use ledgermq_peers::PeerTls;
 use ledgermq_peers::files::CHECK_INTERVAL;
 use ledgermq_peers::progress::Receipting;
-use ledgermq_peers::{PeerTls, PeerTlsError};
 use ledgermq_raft_store::PeerServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -77,21 +63,17 @@ use tonic::service::interceptor::InterceptedService;
 use crate::config::{BrokerConfig, InvalidValue};
 use crate::execution::{Executor, WaiterCount};
 use crate::metrics::Metrics;
+pub use crate::node::access::check_files;
+use crate::node::closed_groups::ClosedGroups;
+use crate::node::data_dir::DataDir;
+pub use crate::node::{Closed, ClusterMap, MapKeeper, Node, Report, StartError, archive, drain, stalls};
+use crate::node::{access, balancer, frame_repair, groups};
 use crate::{admin, http};
-pub use access::check_files;
-pub use closed_groups::Closed;
-use closed_groups::ClosedGroups;
-pub use cluster_map::{ClusterMap, MapKeeper};
-use data_dir::DataDir;
-pub use known_groups::Report;
-pub use node::Node;
 use raft_runtime::RaftRuntime;
 use spare_room::SpareRoom;
-use supervisor::{OnFault, Supervisor};
+pub use supervisor::FAULT_EXIT_STATUS;
+use supervisor::{OnFault, Supervisor, turned_true};
 use topology::BrokerTopology;
-
-/// `EX_SOFTWARE`: told apart from a refused configuration (1) and from a signal.
-pub const FAULT_EXIT_STATUS: i32 = 70;
 
 /// The client ports wait this long for the groups, so that a normal start never shows a closed group.
 const OPENING_GRACE: Duration = Duration::from_secs(2);
@@ -113,39 +95,6 @@ pub struct BrokerAddrs {
     pub web: Option<SocketAddr>,
     pub kafka: Option<SocketAddr>,
     pub mqtt: Option<SocketAddr>,
-}
-
-/// Why a broker did not start. One line each, naming what to change.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(
-        "groups.name = {configured:?}, but the cluster knows broker group {id} as {listed:?}; a group cannot be renamed"
-    )]
-    GroupRenamed { id: u32, configured: String, listed: String },
-    #[error("configuration: {0}")]
-    Config(#[from] InvalidValue),
-    #[error("data directory {}: {reason}", path.display())]
-    DataDir { path: PathBuf, reason: String },
-    #[error("{key} = {address}: {reason}")]
-    Port { key: &'static str, address: String, reason: String },
-    #[error(
-        "{} cannot be read ({reason}); it names the other members of this node's groups. List them in [[nodes]] \
-         and groups.members, and delete the file",
-        path.display()
-    )]
-    RostersCopy { path: PathBuf, reason: String },
-    #[error("tls: {0}")]
-    Tls(String),
-    #[error("archive.url = {0}")]
-    Archive(#[from] ledgermq_backup::BackupError),
-    #[error(transparent)]
-    PeerTls(#[from] PeerTlsError),
-    #[error(transparent)]
-    Admission(#[from] ledgermq_listener::AdmissionError),
-    #[error("failed to start the Raft threads: {0}")]
-    RaftThreads(std::io::Error),
-    #[error("group {name}: {reason}")]
-    Group { name: String, reason: String },
 }
 
 /// Why [`run`] ended other than by a signal.
@@ -320,10 +269,7 @@ impl Broker {
             .add_service(admin::rosters::service(Arc::clone(&node)))
             .add_service(comparison.service())
             .add_service(InterceptedService::new(forwarded, same_cluster.clone()))
-            .add_service(InterceptedService::new(
-                admin::balancer::service(Arc::clone(&node)),
-                same_cluster.clone(),
-            ))
+            .add_service(InterceptedService::new(balancer::service(Arc::clone(&node)), same_cluster.clone()))
             .add_service(InterceptedService::new(peer_admin, same_cluster));
         let peer_port = ports.peer;
         let peer_port = AbortOnDropHandle::new(raft.spawn(async move {
@@ -367,7 +313,7 @@ impl Broker {
             maps.set_unconfirmed(config.nodes.len() > 1);
             admin::rosters::exchange(&node).await;
         }
-        tasks.spawn(admin::balancer::run(Arc::clone(&node)));
+        tasks.spawn(balancer::run(Arc::clone(&node)));
         tasks.spawn(stalls::watch(Arc::clone(&node)));
         tasks.spawn(admin::keep_history(Arc::clone(&node), edge.clone()));
         tasks.spawn(admin::rosters::keep_current(Arc::clone(&node)));
@@ -599,9 +545,4 @@ fn token_of(step: impl Future<Output = ()> + Send + 'static) -> CancellationToke
         reached.cancel();
     });
     token
-}
-
-/// Resolves when the step is reached, or its sender is gone.
-async fn turned_true(mut step: watch::Receiver<bool>) {
-    let _ = step.wait_for(|reached| *reached).await;
 }

@@ -9,9 +9,9 @@ use ledgermq_listener::ClientListener;
 use ledgermq_mqtt_front::MqttConfig;
 use tokio_util::sync::CancellationToken;
 
-use super::Node;
 use crate::config::AccessMode;
 use crate::execution::agreement::Limit;
+use crate::node::Node;
 
 /// Serves the port until `leaving`; returns when the ends of all connections are recorded.
 pub async fn serve(

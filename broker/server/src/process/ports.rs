@@ -23,11 +23,12 @@ use tokio::net::TcpListener;
 
 use ledgermq_remoting_front::Port;
 
-use super::data_dir::DataDir;
-use super::groups::with_causes;
 use super::raft_runtime::RaftRuntime;
-use super::{StartError, remoting};
+use super::remoting;
 use crate::config::{BrokerConfig, TlsModeSetting};
+use crate::node::StartError;
+use crate::node::data_dir::DataDir;
+use crate::node::groups::with_causes;
 
 /// Sockets that are bound and not served yet.
 pub struct Ports {

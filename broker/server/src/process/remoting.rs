@@ -14,9 +14,9 @@ use ledgermq_remoting_front::gateways::Gateways;
 use ledgermq_remoting_front::{Front, Port};
 use tokio_util::sync::CancellationToken;
 
-use super::Node;
 use crate::admin::settings;
 use crate::config::BrokerConfig;
+use crate::node::Node;
 
 /// Clients before 4.5 send to a port that is so far below the one they are told.
 const VIP_CHANNEL_BELOW: u16 = 2;

@@ -38,11 +38,11 @@ use ledgermq_proto::admin::{NodeAddresses, Roster};
 pub use self::access_changes::{AccessChange, LaterAccessChanges};
 pub use self::check::{Gap, check};
 pub use self::target::{Span, Target, check_objects, open, span};
-use super::StartError;
-use super::cluster_map::{self, MapKeeper};
-use super::data_dir::DataDir;
 use crate::config::{BrokerConfig, GroupEntry, NodeEntry};
 use crate::execution::HostedGroup;
+use crate::node::StartError;
+use crate::node::cluster_map::{self, MapKeeper};
+use crate::node::data_dir::DataDir;
 use crate::offline::recover;
 
 const UNFINISHED: &str = "restoring";

@@ -6,7 +6,7 @@
 //! | Event | Action |
 //! |---|---|
 //! | the replica does not open | the error is logged and shown by `/readyz`; retried every [`OPEN_RETRY`] |
-//! | a fault, and the log is marked for repair | the group is closed and opened again, which repairs it ([`repair`](super::repair)) |
+//! | a fault, and the log is marked for repair | the group is closed and opened again, which repairs it ([`repair`](crate::node::repair)) |
 //! | a file of the derived state is damaged | likewise; opening rebuilds the state, or else repairs the replica |
 //! | the replica is incomplete, and the group can replace it | likewise; the intact log is opened again if no leader confirms the replacement |
 //! | the old replica is still in use after [`CLOSE_WITHIN`] | the process exits: a late write could reach the new directory |
@@ -26,13 +26,17 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::closed_groups::Closed;
-use super::groups::{self, Shared};
-use super::{FAULT_EXIT_STATUS, Node, announce, repair, restore, turned_true};
+use super::{announce, restore};
 use crate::admin;
 use crate::config::GroupEntry;
 use crate::execution::background::{Host, ProcessWork};
 use crate::execution::{Executor, FirstAdministrator, HostedGroup};
+use crate::node::closed_groups::Closed;
+use crate::node::groups::{self, Shared};
+use crate::node::{Node, repair};
+
+/// `EX_SOFTWARE`: told apart from a refused configuration (1) and from a signal.
+pub const FAULT_EXIT_STATUS: i32 = 70;
 
 const OPEN_RETRY: Duration = Duration::from_secs(5);
 const CLOSE_WITHIN: Duration = Duration::from_secs(30);
@@ -178,4 +182,9 @@ impl Supervisor {
         eprintln!("ledgermq: group {}: {fault}", self.name);
         std::process::exit(FAULT_EXIT_STATUS);
     }
+}
+
+/// Resolves when the step is reached, or its sender is gone.
+pub(super) async fn turned_true(mut step: watch::Receiver<bool>) {
+    let _ = step.wait_for(|reached| *reached).await;
 }

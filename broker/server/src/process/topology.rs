@@ -9,9 +9,9 @@ use ledgermq_edge::request::topology::{ClusterView, TopicKnowledge, Topology};
 use ledgermq_proto::raft::GroupIdentity;
 use tokio::sync::watch;
 
-use super::cluster_map::MapKeeper;
 use crate::config::BrokerConfig;
 use crate::execution::{Executor, describe_consumer_group, describe_topic};
+use crate::node::cluster_map::MapKeeper;
 
 pub struct BrokerTopology {
     maps: Arc<MapKeeper>,

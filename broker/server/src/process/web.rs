@@ -7,8 +7,8 @@ use ledgermq_admin::AdminService;
 use ledgermq_http::{Web, WebConfig};
 use ledgermq_listener::ClientListener;
 
-use super::Node;
 use crate::config::BrokerConfig;
+use crate::node::Node;
 
 /// Serves the port until `closing`; returns when the requests in flight have their responses.
 pub async fn serve(

@@ -28,9 +28,9 @@ use super::target::{Cursor, Limit, Target};
 use super::{LaterAccessChanges, LogEnd, RestoreError};
 use crate::config::{BrokerConfig, GroupEntry};
 use crate::execution::roster;
+use crate::node::data_dir::DataDir;
 use crate::offline::backup::entry_to_wire;
 use crate::offline::recover;
-use crate::process::data_dir::DataDir;
 
 const SOURCE: &str = "source";
 

@@ -33,6 +33,8 @@ use tonic::{Request, Response, Status};
 use super::data_dir::DataDir;
 use super::groups::with_causes;
 
+const LOG_TARGET: &str = "ledgermq_broker::process::frame_repair";
+
 /// 1 MiB of frames, and then one of the largest size.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const RESPOND_WITHIN: Duration = Duration::from_secs(10);
@@ -77,7 +79,10 @@ impl FrameRepair {
             };
             let copies;
             (copies, patch) = self.on_disk(move || patch.apply(&run).map(|copies| (copies, patch))).await?;
-            tracing::warn!(group = %config.name, %damage, ?copies, "patched the log with frames from other members");
+            tracing::warn!(
+                target: LOG_TARGET, group = %config.name, %damage, ?copies,
+                "patched the log with frames from other members"
+            );
         }
         if let Some(why) = lacking {
             self.patch = Some(patch);

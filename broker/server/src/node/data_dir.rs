@@ -47,6 +47,8 @@ use tokio::sync::watch;
 
 use super::StartError;
 
+const LOG_TARGET: &str = "ledgermq_broker::process::data_dir";
+
 /// The extensions of a log directory that is set aside.
 pub const DAMAGED: &str = "damaged";
 pub const DIVERGED: &str = "diverged";
@@ -121,7 +123,10 @@ impl DataDir {
         if self.is_new
             && let Err(error) = fs::remove_file(self.root.join("identity"))
         {
-            tracing::warn!(%error, "failed to remove the identity file of an unused data directory");
+            tracing::warn!(
+                target: LOG_TARGET, %error,
+                "failed to remove the identity file of an unused data directory"
+            );
         }
     }
 
@@ -218,6 +223,7 @@ fn relink(log: &Path, aside: &Path) -> io::Result<bool> {
     };
     if let Err(error) = created {
         tracing::warn!(
+            target: LOG_TARGET,
             link = %log.display(), target = %old.display(), %error,
             "cannot create a directory beside the target of this symbolic link; the new log is stored in the data \
              directory instead"
@@ -230,6 +236,7 @@ fn relink(log: &Path, aside: &Path) -> io::Result<bool> {
     symlink(&new, &partial)?;
     fs::rename(partial, log)?;
     tracing::warn!(
+        target: LOG_TARGET,
         link = %log.display(), old = %old.display(), new = %new.display(),
         "the symbolic link points to a new log; the old log stays in its directory until you delete that"
     );

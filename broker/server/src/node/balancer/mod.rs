@@ -26,7 +26,9 @@ use self::decision::Seen;
 use super::peers::channel_to;
 use crate::config::BalancerSection;
 use crate::execution::HostedGroup;
-use crate::process::Node;
+use crate::node::Node;
+
+const LOG_TARGET: &str = "ledgermq_broker::admin::balancer";
 
 const ROUNDS_PER_SETTLE: u32 = 6;
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,7 +93,10 @@ pub async fn run(node: Arc<Node>) {
                     break;
                 }
                 failed => {
-                    tracing::debug!(leader, ?failed, "failed to offer this node as a leader; will retry")
+                    tracing::debug!(
+                        target: LOG_TARGET, leader, ?failed,
+                        "failed to offer this node as a leader; will retry"
+                    )
                 }
             }
         }
@@ -165,6 +170,7 @@ pub fn respect_transfer(node: &Arc<Node>, hosted: &HostedGroup, leader: u64) {
             Ok(Ok(_)) => {}
             Ok(Err(status)) if status.code() == Code::Unimplemented => {}
             failed => tracing::warn!(
+                target: LOG_TARGET,
                 group,
                 leader,
                 ?failed,
@@ -213,11 +219,17 @@ async fn give(node: &Node, offer: &LeaderOffer) -> Option<u32> {
     match hosted.transfer_to(to, TRANSFER_TIMEOUT).await {
         Ok(()) => {
             balancer.moved.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(group = %hosted.name(), %to, "transferred leadership to balance the leaders");
+            tracing::info!(
+                target: LOG_TARGET, group = %hosted.name(), %to,
+                "transferred leadership to balance the leaders"
+            );
         }
         Err(error) => {
             balancer.failed.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(group = %hosted.name(), %to, %error, "failed to transfer leadership to balance the leaders");
+            tracing::warn!(
+                target: LOG_TARGET, group = %hosted.name(), %to, %error,
+                "failed to transfer leadership to balance the leaders"
+            );
         }
     }
     Some(group)

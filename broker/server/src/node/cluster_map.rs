@@ -45,7 +45,9 @@ use super::StartError;
 use super::known_groups::{Knowledge, Report, Source, can_belong};
 use crate::config::{BrokerConfig, GROUP_MEMBERS_MAX, GroupEntry, NodeEntry};
 
-pub(super) const FILE_NAME: &str = "rosters";
+const LOG_TARGET: &str = "ledgermq_broker::process::cluster_map";
+
+pub(crate) const FILE_NAME: &str = "rosters";
 const MAGIC: &[u8; 8] = b"LMQROST1";
 
 /// The cluster at one moment.
@@ -198,7 +200,10 @@ impl MapKeeper {
             Ok(Some(stored)) => keeper.resume(stored),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             _ => {
-                tracing::warn!(file = %keeper.file().display(), "failed to read the cluster map; requesting it from the other nodes")
+                tracing::warn!(
+                    target: LOG_TARGET, file = %keeper.file().display(),
+                    "failed to read the cluster map; requesting it from the other nodes"
+                )
             }
         }
         keeper
@@ -241,12 +246,16 @@ impl MapKeeper {
             |node: &NodeAddresses| own.is_some_and(|own| (own.id, &own.peer) == (node.id, &node.peer));
         if !copied.rosters.is_empty() && !copied.rosters.iter().any(|roster| roster.nodes.iter().any(is_own))
         {
-            tracing::warn!(file = %path.display(), "ignoring rosters that do not name this node at its address");
+            tracing::warn!(
+                target: LOG_TARGET, file = %path.display(),
+                "ignoring rosters that do not name this node at its address"
+            );
             copied.rosters.clear();
         }
         let keeper = Self { copy: Some((path.clone(), copied)), ..self };
         if keeper.config.hosted_groups().any(|group| !keeper.remembered(GroupId(group.id)).is_empty()) {
             tracing::warn!(
+                target: LOG_TARGET,
                 file = %path.display(),
                 "this node was a member of a larger group, and an empty or rolled-back replica will wait for that group; \
                  delete the file only to start a new cluster"
@@ -536,6 +545,7 @@ fn take_if_newer(known: &mut Knowledge, map: &ClusterMap, roster: Roster) {
     {
         let members: Vec<u64> = roster.nodes.iter().map(|node| node.id).collect();
         tracing::info!(
+            target: LOG_TARGET,
             group = roster.group,
             version = roster.version,
             ?members,

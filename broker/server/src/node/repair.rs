@@ -48,6 +48,8 @@ use super::divergence::{self, Rejoined};
 use super::frame_repair::FrameRepair;
 use super::groups::{Shared, members, with_causes};
 
+const LOG_TARGET: &str = "ledgermq_broker::process::repair";
+
 /// An intact replica stays closed for at most this long: the group may need its vote.
 const REPLACE_INTACT_WITHIN: Duration = Duration::from_secs(10);
 const MARKER_POLL: Duration = Duration::from_secs(1);
@@ -104,7 +106,10 @@ where
         if self.current_config().members.len() == 1 {
             return Err(with_causes(&damage));
         }
-        tracing::error!(%group, %damage, "this replica stays out of its group until it is repaired");
+        tracing::error!(
+            target: LOG_TARGET, %group, %damage,
+            "this replica stays out of its group until it is repaired"
+        );
         let reason = format!("its log is damaged, and the repair waits for a leader: {damage}");
         self.shared.closed.set(group, Closed::Waiting(reason.clone()));
         match self.replace_or_patch(&reason).await? {
@@ -118,7 +123,7 @@ where
     async fn open_uncontested(&self) -> Result<Result<(Group, Arc<BrokerState>), OpenGroupError>, String> {
         let opened = self.try_open().await?;
         let Err(error @ OpenGroupError::Contested { marker, .. }) = &opened else { return Ok(opened) };
-        tracing::error!(group = %self.name, "this replica is stopped: {error}");
+        tracing::error!(target: LOG_TARGET, group = %self.name, "this replica is stopped: {error}");
         self.shared.closed.set(self.name, Closed::Waiting(error.to_string()));
         while tokio::fs::try_exists(marker).await.unwrap_or(true) {
             sleep(MARKER_POLL).await;
@@ -129,7 +134,10 @@ where
     /// Steps 1 and 2 for a log that opens but is incomplete. Changes nothing if no leader responds in time.
     pub async fn try_replace(&self) -> Result<(), String> {
         let Ok(replaced) = tokio::time::timeout(REPLACE_INTACT_WITHIN, self.replace()).await else {
-            tracing::warn!(group = %self.name, "no leader confirmed the replacement; reopening the old log");
+            tracing::warn!(
+                target: LOG_TARGET, group = %self.name,
+                "no leader confirmed the replacement; reopening the old log"
+            );
             return Ok(());
         };
         replaced?;
@@ -140,7 +148,7 @@ where
         let (group, id) = (self.name, self.config.group);
         let waiting =
             format!("its log has diverged, and is kept in place until a leader replaces it: {reason}");
-        tracing::error!(%group, "this replica is stopped: {waiting}");
+        tracing::error!(target: LOG_TARGET, %group, "this replica is stopped: {waiting}");
         self.shared.closed.set(group, Closed::Waiting(waiting));
         self.shared.maps.note_diverged(id);
         let shared = loop {
@@ -155,14 +163,23 @@ where
         let Rejoined { aside, kept_bytes } =
             rejoined.map_err(|e| format!("failed to replace the diverged log: {e}"))?;
         if let Some(aside) = aside {
-            tracing::error!(%group, directory = %aside.display(), "the diverged log is set aside; its file `diverged` names the entries to export");
+            tracing::error!(
+                target: LOG_TARGET, %group, directory = %aside.display(),
+                "the diverged log is set aside; its file `diverged` names the entries to export"
+            );
         }
         match kept_bytes {
             Ok(kept_bytes) => {
-                tracing::info!(%group, kept_bytes, "rejoining with the entries that the group has too")
+                tracing::info!(
+                    target: LOG_TARGET, %group, kept_bytes,
+                    "rejoining with the entries that the group has too"
+                )
             }
             Err(why) => {
-                tracing::warn!(%group, %why, "rejoining empty; the leader will replicate the whole log")
+                tracing::warn!(
+                    target: LOG_TARGET, %group, %why,
+                    "rejoining empty; the leader will replicate the whole log"
+                )
             }
         }
         self.try_open().await?.map_err(|e| with_causes(&e))
@@ -174,7 +191,10 @@ where
         let aside = self.on_disk(move |data_dir| data_dir.set_aside(id, DAMAGED)).await?;
         let aside = aside.map_err(|e| format!("failed to set the damaged log aside: {e}"))?;
         self.shared.metrics.replica_repaired(group.as_str());
-        tracing::warn!(%group, aside = %aside.display(), "the damaged log is set aside; the leader will replicate a new copy");
+        tracing::warn!(
+            target: LOG_TARGET, %group, aside = %aside.display(),
+            "the damaged log is set aside; the leader will replicate a new copy"
+        );
         Ok(())
     }
 
@@ -190,7 +210,10 @@ where
             };
             let waiting = format!("{reason}; it cannot be patched from the other members: {why}");
             if self.shared.closed.set(self.name, Closed::Waiting(waiting)) {
-                tracing::error!(group = %self.name, %why, "the log cannot be patched from the other members");
+                tracing::error!(
+                    target: LOG_TARGET, group = %self.name, %why,
+                    "the log cannot be patched from the other members"
+                );
             }
         }
     }
@@ -249,7 +272,10 @@ where
                 Err(error) => return Err(with_causes(&error)),
             };
             if !has_said {
-                tracing::error!(group = %self.name, %error, "disk full: startup is waiting for free space");
+                tracing::error!(
+                    target: LOG_TARGET, group = %self.name, %error,
+                    "disk full: startup is waiting for free space"
+                );
                 self.shared.closed.set(self.name, Closed::Waiting(format!("the disk is full: {error}")));
                 has_said = true;
             }

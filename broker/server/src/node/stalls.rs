@@ -65,7 +65,7 @@ impl Stalls {
     }
 }
 
-pub(super) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(node: Arc<Node>) {
     loop {
         node.stalls().sample(
             node.hosted_groups().map(|hosted| (hosted.name().clone(), hosted.group().status())).collect(),

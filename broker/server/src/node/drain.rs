@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Node;
 
+const LOG_TARGET: &str = "ledgermq_broker::process::drain";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connections that are open, and the longest that the drain still waits for them.
@@ -27,13 +29,14 @@ pub fn progress(node: &Node) -> (usize, Duration) {
     (connections, remaining.unwrap_or_default())
 }
 
-pub(super) async fn until_clients_moved(node: &Node, edge: &Edge) {
+pub(crate) async fn until_clients_moved(node: &Node, edge: &Edge) {
     node.drain().begin();
     let (connections, remaining) = progress(node);
     if remaining.is_zero() {
         return;
     }
     tracing::info!(
+        target: LOG_TARGET,
         connections,
         at_most_s = remaining.as_secs(),
         "draining RocketMQ 4 clients; a second signal stops the node at once"
@@ -43,6 +46,7 @@ pub(super) async fn until_clients_moved(node: &Node, edge: &Edge) {
         match edge.router().successor(node.id()).await {
             Successor::None if successor_seen.elapsed() >= DEAD_AFTER => {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "no other node can serve the RocketMQ 4 clients of this node; ending the drain"
                 );
                 return;

@@ -8,7 +8,7 @@ use ledgermq_proto::admin::NodeStatusResponse;
 use ledgermq_proto::admin::admin_client::AdminClient;
 use tonic::transport::Channel;
 
-use crate::process::Node;
+use crate::node::Node;
 
 /// A node that takes longer counts as unreachable, where all are asked.
 pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

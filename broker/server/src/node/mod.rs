@@ -1,4 +1,24 @@
-//! What a running broker knows about itself; shared by its ports.
+//! What a running broker knows about itself and its replicas. The ports, the admin service and the offline tools share
+//! it, and it imports none of them.
+//!
+//! Operators' log filters name the `LOG_TARGET` of a module, so it stays when the code moves.
+
+pub(crate) mod access;
+pub mod archive;
+pub(crate) mod balancer;
+pub(crate) mod closed_groups;
+pub(crate) mod cluster_map;
+pub(crate) mod data_dir;
+mod diverged_logs;
+mod divergence;
+pub mod drain;
+pub(crate) mod frame_repair;
+pub(crate) mod groups;
+mod known_groups;
+pub(crate) mod peers;
+pub(crate) mod repair;
+pub mod stalls;
+mod start_error;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,14 +36,16 @@ use ledgermq_remoting_front::Counters;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::access;
-use super::archive::Archive;
-use super::closed_groups::{Closed, ClosedGroups};
-use super::cluster_map::{ClusterMap, MapKeeper};
-use super::diverged_logs::DivergedLogs;
-use super::groups::Shared;
-use super::stalls::Stalls;
-use crate::admin::balancer::Balancer;
+use self::archive::Archive;
+use self::balancer::Balancer;
+pub use self::closed_groups::Closed;
+use self::closed_groups::ClosedGroups;
+pub use self::cluster_map::{ClusterMap, MapKeeper};
+use self::diverged_logs::DivergedLogs;
+use self::groups::Shared;
+pub use self::known_groups::Report;
+use self::stalls::Stalls;
+pub use self::start_error::StartError;
 use crate::config::BrokerConfig;
 use crate::execution::agreement::Agreement;
 use crate::execution::{Executor, HostedGroup, WaiterCount};
@@ -55,7 +77,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub(super) fn new(
+    pub(crate) fn new(
         shared: &Shared,
         executor: Arc<Executor>,
         (certificate, admission): (ServedCertificate, Arc<Admission>),

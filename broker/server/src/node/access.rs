@@ -16,6 +16,8 @@ use super::StartError;
 use crate::config::{BrokerConfig, InvalidValue, TlsModeSetting};
 use crate::execution::FirstAdministrator;
 
+const LOG_TARGET: &str = "ledgermq_broker::process::access";
+
 const FIRST_ADMINISTRATOR: &str = "LEDGERMQ_FIRST_ADMINISTRATOR";
 
 pub fn guard(config: &BrokerConfig) -> Result<Guard, InvalidValue> {
@@ -94,7 +96,7 @@ pub fn first_administrator(
         return Ok(None);
     }
     if let Some(missing) = missing_first_administrator(config) {
-        tracing::info!("{missing}");
+        tracing::info!(target: LOG_TARGET, "{missing}");
         return Ok(None);
     }
     let path = &config.access.first_administrator_file;

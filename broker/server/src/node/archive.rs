@@ -43,7 +43,7 @@ pub fn bucket_access(section: &ArchiveSection) -> BucketAccess {
 
 impl Archive {
     /// Reads the credentials, and sends no request. `None` if no archive is configured.
-    pub(super) fn open(section: &ArchiveSection) -> Result<Option<Self>, BackupError> {
+    pub(crate) fn open(section: &ArchiveSection) -> Result<Option<Self>, BackupError> {
         if section.url.is_empty() {
             return Ok(None);
         }
@@ -52,7 +52,7 @@ impl Archive {
     }
 
     /// For a replica that is about to open.
-    pub(super) fn reset(&self, group: GroupId) -> watch::Receiver<Option<String>> {
+    pub(crate) fn reset(&self, group: GroupId) -> watch::Receiver<Option<String>> {
         let unread = format!("the archive {} has not responded yet", self.store.location().display());
         let (veto, receiver) = watch::channel(Some(unread));
         self.statuses.lock().insert(group, ArchiveStatus { veto, ..ArchiveStatus::default() });
