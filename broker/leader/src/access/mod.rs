@@ -20,7 +20,8 @@ impl AccessControl {
         Arc::new(Self { kernel: Arc::clone(kernel), user_change: Arc::default() })
     }
 
-    pub(crate) fn user_change(&self) -> &Arc<tokio::sync::Mutex<()>> {
-        &self.user_change
+    /// No user or role changes until the guard is dropped.
+    pub(crate) async fn pause_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.user_change.lock().await
     }
 }

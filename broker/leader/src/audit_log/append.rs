@@ -130,7 +130,7 @@ async fn submit(audit_log: &Arc<AuditLog>, submission: Submission) -> Result<u64
     // In a task, because it serves other callers too.
     tokio::spawn(async move {
         // Changes of users add to the outbox, which would make apply reject the entry.
-        let _turn = audit_log.access_control.user_change().lock().await;
+        let _turn = audit_log.access_control.pause_changes().await;
         let (submissions, replies) = take(&audit_log.submissions);
         if replies.is_empty() {
             return;

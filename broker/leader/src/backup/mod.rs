@@ -1,4 +1,5 @@
-//! A leader's steps of a cut, and the home leader's periodic cuts. [`Cutter`] coordinates the steps.
+//! Backup points: the ends of all logs at one instant, which the wire and the log call *cuts*. Every leader executes
+//! the steps of one, which [`Cutter`] coordinates, and the home leader takes one periodically.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -82,9 +83,9 @@ fn position(kernel: &Kernel) -> CutStepResult {
     CutStepResult { end: Some(end), log_time_ms: kernel.state.now().get(), pause_id: 0 }
 }
 
-/// Logs a cut every `interval` in which any log has grown, while this replica leads the home group. With an
-/// interval of zero, it logs only the cut that follows the removal of the last other group.
-pub(crate) async fn keep_cuts(backup: Weak<Backup>, edge: Edge, interval: Duration) {
+/// Logs a backup point every `interval` in which any log has grown, while this replica leads the home group. With an
+/// interval of zero, it logs only the one that follows the removal of the last other group.
+pub(crate) async fn take_backup_points(backup: Weak<Backup>, edge: Edge, interval: Duration) {
     let (mut took, mut current_at) = (Duration::ZERO, Instant::now());
     let (is_periodic, interval) =
         if interval.is_zero() { (false, REMOVAL_CHECK_INTERVAL) } else { (true, interval) };
@@ -97,7 +98,7 @@ pub(crate) async fn keep_cuts(backup: Weak<Backup>, edge: Edge, interval: Durati
         if home_of(&cluster).is_some_and(|home| home.id < backup.kernel.id) {
             return;
         }
-        // A cut of the home group alone tells a restore that the others were removed.
+        // A backup point of the home group alone tells a restore that the others were removed.
         let is_wanted = match cluster.groups.len() {
             1 => backup.kernel.state.last_cut().is_some_and(|cut| cut.ends.len() > 1),
             _ => is_periodic,
@@ -105,7 +106,7 @@ pub(crate) async fn keep_cuts(backup: Weak<Backup>, edge: Edge, interval: Durati
         if is_wanted
             && backup.kernel.leads()
             && backup.kernel.state.feature_level() >= features::CUTS
-            && let Err(error) = cut_if_grown(&backup.kernel, &edge, &mut took).await
+            && let Err(error) = take_if_grown(&backup.kernel, &edge, &mut took).await
         {
             if current_at.elapsed() < WARN_AFTER {
                 continue;
@@ -119,7 +120,7 @@ pub(crate) async fn keep_cuts(backup: Weak<Backup>, edge: Edge, interval: Durati
     }
 }
 
-async fn cut_if_grown(kernel: &Kernel, edge: &Edge, took: &mut Duration) -> ledgermq_admin::Result<()> {
+async fn take_if_grown(kernel: &Kernel, edge: &Edge, took: &mut Duration) -> ledgermq_admin::Result<()> {
     let cutter = Cutter::new(edge.clone(), CUT_WITHIN)?;
     let (ends, last) =
         (cutter.probe().await?, kernel.state.last_cut().map(|cut| cut.ends).unwrap_or_default());

@@ -1,6 +1,5 @@
-//! Topics and consumer groups that clients create by using them: the limits, and the expiry of idle consumer
-//! groups (ADR 0041). [`ledgermq_state`] decides whether a group holds state; only the leader knows whether it is
-//! idle.
+//! Consumer groups that clients create by using them: the limit, and the expiry of idle ones (ADR 0041).
+//! [`ledgermq_state`] decides whether a group holds state; only the leader knows whether it is idle.
 //!
 //! | Event | Consequence |
 //! |---|---|

@@ -12,6 +12,9 @@ pub(crate) mod renewal;
 
 use std::sync::Arc;
 
+use ledgermq_common::{QueueId, QueueOffset};
+use ledgermq_state::TopicId;
+
 use self::arrivals::Arrivals;
 use self::gate::DeliveryGate;
 use self::lite::TakeoverNotices;
@@ -59,7 +62,8 @@ impl Delivery {
         })
     }
 
-    pub(crate) fn order_keys(&self) -> &OrderKeys {
-        &self.order_keys
+    /// Whether [`order_keys::read`] needs no record for this message.
+    pub(crate) fn has_order_key(&self, topic: TopicId, queue: QueueId, offset: QueueOffset) -> bool {
+        self.order_keys.get(topic, queue, offset, || None).is_some()
     }
 }

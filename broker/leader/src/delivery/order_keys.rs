@@ -19,7 +19,7 @@ const BLOCKS_MAX: usize = 8_192;
 type Blocks = HashMap<(TopicId, QueueId, u64), Box<[OrderKey; BLOCK_KEYS as usize]>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct OrderKeys(Mutex<Blocks>);
+pub(super) struct OrderKeys(Mutex<Blocks>);
 
 impl OrderKeys {
     /// The key, from memory or by `read`, which may fail.

@@ -104,9 +104,8 @@ pub(crate) async fn list(
         while from < end {
             let read = resizer.kernel.state.read_queue(topic, queue, from, end, MESSAGES_PER_READ);
             let loading = {
-                let unknown = read.messages.iter().filter(|(at, _)| {
-                    resizer.delivery.order_keys().get(topic, queue, *at, || None).is_none()
-                });
+                let unknown =
+                    read.messages.iter().filter(|(at, _)| !resizer.delivery.has_order_key(topic, queue, *at));
                 resizer.kernel.load(unknown.map(|(_, entry)| (entry.physical, entry.record_bytes)))
             };
             loading.await;

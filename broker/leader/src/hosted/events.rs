@@ -2,6 +2,7 @@
 //!
 //! Each event destructures [`HostedGroup`] without `..`, so a new feature does not compile until it handles the event
 //! or ignores it with `_`. [`transfer`](super::transfer) does the same for a change of the leader.
+//! [`WakeLongPolls`] passes the events of apply to the long polls.
 
 use std::sync::{Arc, Weak};
 
@@ -111,7 +112,7 @@ impl HostedGroup {
             remover: _,
             inspector: _,
         } = self;
-        transactions.check_back().sender_disconnected(client_id);
+        transactions.sender_disconnected(client_id);
         let group = consumer_group.and_then(|name| kernel.state.consumer_group(name.as_str()));
         termination::terminate(consumers, ClientHash::of(client_id), group.map(|group| group.id)).await
     }

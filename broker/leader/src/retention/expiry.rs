@@ -1,6 +1,6 @@
-//! Retention on the leader: it looks every now and then and proposes what its state calls for.
+//! Retention on the leader: a periodic pass proposes what the state calls for.
 //!
-//! One look, in this order; each step works with what the one before has done to the state:
+//! A pass has these steps, each on the state that the one before has left:
 //!
 //! 1. expire: minimums of queues move past what their topics keep no longer;
 //! 2. carry: half messages, timers and [waiting retries](super::waiting_retries) that alone hold old segments are stored once more at the end;
@@ -9,7 +9,7 @@
 //!    is released only on a nearly full disk;
 //! 4. the [size limit](super::size_limit) moves or expires what is still too much, and steps 2 and 3 are repeated.
 //!
-//! [Compaction](super::sealing) runs beside these steps.
+//! [Compaction](super::sealing) runs concurrently with these steps.
 //!
 //! | Failure | Consequence |
 //! |---|---|

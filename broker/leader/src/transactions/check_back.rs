@@ -63,7 +63,7 @@ const WAITING_MAX: usize = 4_096;
 
 /// Who waits for transactions, and which are being asked about.
 #[derive(Debug, Default)]
-pub(crate) struct CheckBack {
+pub(super) struct CheckBack {
     queue: Mutex<CheckQueue>,
     /// Somebody waits who did not before.
     changed: Notify,

@@ -19,7 +19,7 @@ impl Transactions {
         Arc::new(Self { kernel: Arc::clone(kernel), check_back: Arc::default() })
     }
 
-    pub(crate) fn check_back(&self) -> &Arc<CheckBack> {
-        &self.check_back
+    pub(crate) fn sender_disconnected(&self, client_id: &str) {
+        self.check_back.sender_disconnected(client_id);
     }
 }
