@@ -1,14 +1,27 @@
 //! Answers of apply to commands. They reach the proposer on the leader as values; none is stored or sent.
 
-use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, ResetMark};
+use ledgermq_common::{FeatureLevel, PhysicalOffset};
 
-use super::applied::transaction_conflicts::{ConflictListing, Resolution};
-use super::names::{ConsumerGroupId, Decision, DeliveryEpoch, Generation, GroupMode, TopicId};
-use crate::applied::kafka::producers::coordinator::CoordinatorOutcome;
-use crate::applied::kafka::producers::participant::ParticipantOutcome;
-use crate::applied::kafka::producers::sequences::SequenceRefusal;
-use crate::applied::mqtt::DeviceAnswer;
+use crate::batches::participant::ParticipantOutcome;
+use crate::kafka::coordinator::CoordinatorOutcome;
+use crate::kafka::partition_groups::GroupOutcome;
+use crate::mqtt::results::DeviceAnswer;
+use crate::names::{ConsumerGroupId, Generation, GroupMode, TopicId};
+use crate::transactions::conflicts::{ConflictListing, Resolution};
+
+pub use crate::batches::append::BatchRefusal;
+pub use crate::delivery::results::{
+    ChangeOutcome, CommitOutcome, DeadLettered, DeliveryOutcome, Granted, JoinOutcome, LiteSynced,
+    LockOutcome, SendBackOutcome,
+};
+pub use crate::kernel::append::StoredAt;
+pub use crate::kernel::consumer_groups::ConsumerGroupResult;
+pub use crate::kernel::refusal::Refusal;
+pub use crate::kernel::topics::TopicResult;
+pub use crate::retention::apply::Expired;
+pub use crate::routing::atomic_batch::BatchPartlyStored;
+pub use crate::timers::delayed::{Fired, Placed, RecallOutcome, Scheduled};
+pub use crate::transactions::halves::{HalfAt, TransactionEnd};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -85,7 +98,7 @@ pub enum Answer {
     },
     LiteSynced(LiteSynced),
     LocksContested,
-    PartitionGroup(crate::applied::kafka::partition_groups::GroupOutcome),
+    PartitionGroup(GroupOutcome),
     /// The names of the consumer groups that expired.
     ConsumerGroupsExpired(Vec<String>),
     /// How many lite topics went.
@@ -123,254 +136,32 @@ pub enum Answer {
     Refused(Refusal),
 }
 
-/// Why a batch record was not stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BatchRefusal {
-    Refused(Refusal),
-    Sequence(SequenceRefusal),
-}
-
-impl From<Refusal> for BatchRefusal {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<TopicResult> for Answer {
+    fn from(TopicResult { id, created }: TopicResult) -> Self {
+        Self::Topic { id, created }
     }
 }
 
-/// What became of a message that a consumer could not process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SendBackOutcome {
-    /// It comes again when its delay is over.
-    Waits,
-    DeadLetter,
-    /// This failure was told before, and counts once.
-    Repeated,
-    /// The log no longer has the message.
-    Gone,
-    /// As many wait in the broker group as may.
-    TooMany,
+impl From<ConsumerGroupResult> for Answer {
+    fn from(ConsumerGroupResult { id, created }: ConsumerGroupResult) -> Self {
+        Self::ConsumerGroup { id, created }
+    }
 }
 
-/// What became of a client that joined its consumer group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JoinOutcome {
-    Came,
-    /// The others have to divide the queues anew.
-    Changed,
-    /// To the others nothing changed.
-    Same,
-    /// The group has as many members as it may have, or the members of the broker group as many bytes.
-    TooMany,
+impl From<DeadLettered> for Answer {
+    fn from(DeadLettered { created, outcomes }: DeadLettered) -> Self {
+        Self::DeadLettered { created, outcomes }
+    }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LockOutcome {
-    /// It is the client's, now or still.
-    Locked,
-    OfAnother,
-    QueueUnknown,
-    /// The broker group has as many locks as it may have.
-    TooMany,
+impl From<Fired> for Answer {
+    fn from(Fired { fired, more }: Fired) -> Self {
+        Self::Fired { fired, more }
+    }
 }
 
-/// What became of a client's subscriptions to lite topics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct LiteSynced {
-    pub added: u32,
-    pub removed: u32,
-    /// Other clients' subscriptions that were taken over.
-    pub evicted: u32,
-}
-
-/// A batch that cannot be one entry any more: other entries stored a part of it. Nothing was stored now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchPartlyStored {
-    pub stored: u32,
-    /// Position in the batch.
-    pub first: u32,
-}
-
-/// Where a half message lies; that is its transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HalfAt {
-    pub transaction: PhysicalOffset,
-    pub stored_at: UnixMillis,
-    /// The message id was stored before; this is where, and nothing was stored now.
-    pub repeated: bool,
-}
-
-/// What is decided of a transaction, now or earlier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TransactionEnd {
-    pub decision: Decision,
-    /// Of a committed message; meaningless for one that was rolled back.
-    pub queue: QueueId,
-    pub offset: QueueOffset,
-    /// This entry decided it; otherwise an earlier one did.
-    pub decided_now: bool,
-    /// How long the half had been waiting, ms.
-    pub waited_ms: u64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoredAt {
-    pub queue: QueueId,
-    pub offset: QueueOffset,
-    pub stored_at: UnixMillis,
-    /// The message id was stored before; this is where, and nothing was stored now.
-    pub repeated: bool,
-}
-
-/// A delayed message that is stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Scheduled {
-    pub placed: Placed,
-    pub stored_at: UnixMillis,
-    /// The message id was stored before; this is where, and nothing was stored now.
-    pub repeated: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placed {
-    /// Its time had come already.
-    Visible { queue: QueueId, offset: QueueOffset },
-    /// It waits; with its delivery time this names the timer.
-    Pending { physical: PhysicalOffset },
-}
-
-/// What became of the commit of an offset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CommitOutcome {
-    /// Another commit or a reset was applied after the version that this commit names.
-    OfOtherVersion { committed: QueueOffset },
-    /// It is in force, by this commit or by an earlier one.
-    Committed,
-    /// The group is further on, at `committed`.
-    Behind { committed: QueueOffset },
-    /// The group was reset since the client asked where it is.
-    OfOtherReset { last: ResetMark },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecallOutcome {
-    Recalled,
-    RecalledBefore,
-    /// It fired, or was recalled longer ago than recalls are remembered.
-    TooLate,
-}
-
-/// A lease that is now in force.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Granted {
-    pub queue: QueueId,
-    pub offset: QueueOffset,
-    /// From 1.
-    pub attempt: u32,
-    pub epoch: DeliveryEpoch,
-    pub until: UnixMillis,
-}
-
-/// What became of an acknowledgement or an extension of one delivery.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeliveryOutcome {
-    Done,
-    /// The message was acknowledged before: idempotent for an ack.
-    AlreadyConsumed,
-    /// The lease ended and the message was delivered anew; this delivery no longer counts.
-    Stale,
-    /// The group was never given this message.
-    NeverDelivered,
-    TopicUnknown,
-    ConsumerGroupUnknown,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeOutcome {
-    Changed { until: UnixMillis, renewal: u32, attempt: u32 },
-    Not(DeliveryOutcome),
-}
-
-/// The command did nothing at all.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error("the topic does not exist")]
-    TopicUnknown,
-    #[error("the consumer group does not exist")]
-    ConsumerGroupUnknown,
-    #[error("the queue does not exist in this topic")]
-    QueueUnknown,
-    #[error("a topic must have between 1 and {} queues", ledgermq_common::limits::TOPIC_QUEUES_MAX)]
-    QueueCount,
-    #[error("the stored queue count of a topic cannot be reduced")]
-    QueuesCannotShrink,
-    #[error("a later change of the topic or consumer group has been applied")]
-    StepSuperseded,
-    #[error("the command is malformed")]
-    Malformed,
-    #[error("the transaction is unknown: it never existed, or it was decided long ago")]
-    TransactionUnknown,
-    #[error("the transaction belongs to another topic")]
-    TransactionOfOtherTopic,
-    #[error(
-        "the limit of {} undecided transactions is reached",
-        ledgermq_common::limits::UNDECIDED_TRANSACTIONS_MAX
-    )]
-    TooManyTransactions,
-    #[error("a FIFO or LITE topic does not allow this change of its queue count or type")]
-    QueuesOfOrderedTopic,
-    #[error("the offset is outside the range of the queue")]
-    OffsetOutOfRange,
-    #[error("the topic is not of type LITE, so it has no lite topics")]
-    NotLite,
-    #[error("the consumer group is bound to the lite topics of another topic")]
-    LiteBinding,
-    #[error(
-        "the broker group has reached the limit of {} lite topics",
-        ledgermq_common::limits::LITE_TOPICS_MAX
-    )]
-    LiteTopics,
-    #[error("the client has reached its quota of lite topic subscriptions")]
-    LiteClientQuota,
-    #[error(
-        "the broker group has reached the limit of {} lite topic subscriptions",
-        ledgermq_common::limits::LITE_SUBSCRIPTIONS_MAX
-    )]
-    LiteSubscriptions,
-    #[error("only a FIFO topic is resized by generations")]
-    TopicWithoutOrder,
-    #[error("the topic is already being resized to a different queue count")]
-    GenerationUnderWay,
-    #[error("the resize step is out of sequence")]
-    GenerationNotPrepared,
-    #[error("the previous generation is not closed")]
-    GenerationNotClosed,
-    #[error("the topic has reached the limit of {} retained generations", super::GENERATIONS_MAX)]
-    TooManyGenerations,
-    #[error("this generation of the topic's queues is not accepting messages")]
-    GenerationEnded,
-    #[error("a user with this name already exists")]
-    UserExists,
-    #[error("the user does not exist")]
-    UserUnknown,
-    #[error(
-        "the user has no such rule in this policy; `ledgermq admin acl list` shows the policy of each rule"
-    )]
-    RuleUnknown,
-    #[error(
-        "a user can have at most {} rules; combine rules with prefixes",
-        ledgermq_access::change::RULES_MAX
-    )]
-    TooManyRules,
-    #[error("the limit of {} users is reached", ledgermq_common::limits::USERS_MAX)]
-    TooManyUsers,
-    #[error("{0}")]
-    Role(ledgermq_access::Refusal),
-    #[error("the quota does not exist")]
-    QuotaUnknown,
-    #[error("the audit log has changed since the events were numbered")]
-    AuditLogChanged,
-    #[error(
-        "the limit of {} quota rules is reached; delete some, or use a default rule",
-        ledgermq_common::quota::QUOTAS_MAX
-    )]
-    TooManyQuotas,
+impl From<Expired> for Answer {
+    fn from(Expired { messages, unread }: Expired) -> Self {
+        Self::Expired { messages, unread }
+    }
 }

@@ -157,3 +157,13 @@ pub(crate) fn is_active(defect: Defect) -> bool {
 pub(crate) const fn is_active(_: Defect) -> bool {
     false
 }
+
+#[cfg(feature = "defects")]
+pub(crate) fn is_any_active() -> bool {
+    ACTIVE.get().is_some()
+}
+
+#[cfg(not(feature = "defects"))]
+pub(crate) const fn is_any_active() -> bool {
+    false
+}

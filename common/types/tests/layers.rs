@@ -79,7 +79,7 @@ fn generic_code_does_not_import_the_kafka_and_mqtt_modules() {
     for (folder, exceptions) in [
         ("broker/edge/src", "edge"),
         ("broker/admin/src", "lib calls consumer_groups messages transactions roles monitoring/explain"),
-        ("broker/state/src", "lib answer command/mod applied/mod applied/apply applied/record_batches"),
+        ("broker/state/src", "lib answer command/mod machine/applied machine/dispatch machine/queries"),
         (
             "broker/leader/src",
             "hosted/mod hosted/executor hosted/operations hosted/background access/users histories/mod removal/survey inspect/mod inspect/history inspect/partition_history inspect/stats",

@@ -264,6 +264,7 @@ impl Node {
         let config = StateConfig { group: GROUP, directory, checkpoints: CheckpointMode::OnDemand };
         let observer = Arc::new(WakeLongPolls(Arc::clone(waiters)));
         let state = BrokerState::open(config, observer).expect("whole files, or none");
+        state.assert_invariants();
         let environment = self.environment(life);
         state.attach_kept_store(KeptStore::open(
             Arc::clone(&environment.disk),

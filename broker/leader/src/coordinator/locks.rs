@@ -34,14 +34,22 @@ pub(crate) async fn lock(coordinator: &Coordinator, locks: &QueueLocks) -> Resul
     );
     let outcomes = match &plan.command {
         None => Vec::new(),
-        Some(command) => match coordinator.kernel.propose(command.encode(coordinator.kernel.now())).await? {
+        Some(command) => match coordinator
+            .kernel
+            .propose(Command::LockQueues(command.clone()).encode(coordinator.kernel.now()))
+            .await?
+        {
             Answer::QueuesLocked(outcomes) => outcomes,
             other => return Err(unexpected("LockQueues", &other)),
         },
     };
     if let Some(contest) = &plan.contest {
         // The client must learn which queues it got even if this fails. Its next request proposes it again.
-        if let Err(ended) = coordinator.kernel.propose(contest.encode(coordinator.kernel.now())).await {
+        if let Err(ended) = coordinator
+            .kernel
+            .propose(Command::ContestLocks(contest.clone()).encode(coordinator.kernel.now()))
+            .await
+        {
             tracing::debug!(
                 target: LOG_TARGET, group = %coordinator.kernel.name, ?ended,
                 "failed to mark queue locks as contested"

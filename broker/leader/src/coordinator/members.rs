@@ -52,7 +52,8 @@ pub(crate) async fn join(coordinator: &Coordinator, join: &JoinGroup) -> Result<
         None
     };
     if let Some(command) = coordinator.kernel.state.plan_join(group.id, &member, coordinator.kernel.now()) {
-        match coordinator.kernel.propose(command.encode(coordinator.kernel.now())).await? {
+        match coordinator.kernel.propose(Command::JoinGroup(command).encode(coordinator.kernel.now())).await?
+        {
             Answer::Joined(JoinOutcome::TooMany) => {
                 let message = format!(
                     "cannot join consumer group {name}: the limits are {GROUP_MEMBERS_MAX} members in a consumer \

@@ -21,6 +21,7 @@ use hashbrown::HashMap;
 use ledgermq_common::ConsumerGroupName;
 use ledgermq_common::limits::CLIENT_EXPIRY_MS;
 use ledgermq_edge::request::{Code, Refused};
+use ledgermq_state::Command;
 use ledgermq_state::{Answer, ClientHash, ConsumerGroupId, ConsumerGroupView, GroupMode, ModePlan};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -146,7 +147,9 @@ async fn change_to(
     is_leased: bool,
 ) -> Result<bool, Ended> {
     let plan = kernel.state.plan_mode(group.id, wanted, is_leased, kernel.now());
-    let Some(command) = plan.command() else { return Ok(plan == ModePlan::InForce) };
+    let Some(command) = plan.command().map(Command::SetGroupMode) else {
+        return Ok(plan == ModePlan::InForce);
+    };
     match kernel.propose(command.encode(kernel.now())).await? {
         Answer::GroupMode(mode) if mode == wanted => {
             let consumer_group = &group.name;

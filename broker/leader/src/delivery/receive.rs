@@ -528,12 +528,12 @@ impl<'a> Poll<'a> {
     }
 
     async fn lease(&self, plan: LeasePlan) -> Result<Vec<Granted>, Ended> {
-        let command = plan.command(
+        let command = Command::LeaseMessages(plan.command(
             self.client,
             self.request.invisible_ms,
             self.request.auto_renew,
             self.request.attempt_id.as_deref().unwrap_or_default(),
-        );
+        ));
         let wanted = plan.delivers();
         self.propose_lease(command, wanted, move || plan.settle()).await
     }

@@ -1,7 +1,7 @@
 //! The fence that every proposal of a directory step carries (ADR 0083).
 
 use bytes::Bytes;
-use ledgermq_state::command::Fence;
+use ledgermq_state::command::{Fence, OperationStep};
 
 tokio::task_local! {
     static FENCE: Fence;
@@ -19,5 +19,5 @@ pub(crate) fn is_executing() -> bool {
 
 /// Adds the fence of the step that the caller is executing, if any.
 pub(super) fn fenced(command: Bytes) -> Bytes {
-    FENCE.try_with(|fence| fence.wrap(command.clone())).unwrap_or(command)
+    FENCE.try_with(|fence| OperationStep::wrap(fence, command.clone())).unwrap_or(command)
 }

@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::delivery::commands::send_back::REFERENCE_AT;
 use crate::names::{
     BodyEncoding, ClientHash, ConsumerGroupId, DeliveryEpoch, Generation, GroupMode, MessageType, Permission,
     ResetId, TopicId,

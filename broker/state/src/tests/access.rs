@@ -3,7 +3,7 @@
 use ledgermq_access::{Actions, Change, PolicyKind, Resource, RoleChange, Rule, UserKind, UserStatus};
 
 use super::*;
-use crate::applied::audit_log::{DEEDS_BYTES_MAX, DEEDS_MAX};
+use crate::access::audit_log::{DEEDS_BYTES_MAX, DEEDS_MAX};
 use crate::{Audited, ChangeAccess, ChangeRole, Deed, NoteDeed};
 
 fn deed(what: &str) -> Deed {

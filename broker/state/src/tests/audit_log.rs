@@ -1,7 +1,7 @@
 //! The outbox and the topic of the audit log.
 
 use super::*;
-use crate::applied::audit_log::DEEDS_MAX;
+use crate::access::audit_log::DEEDS_MAX;
 use crate::command::{AuditHead, encode_append_audit};
 use crate::{Deed, NoteDeed};
 

@@ -13,8 +13,8 @@ use proptest::test_runner::TestRunner;
 
 use super::record_batches::{Pair, batch, in_transaction, pair};
 use super::*;
-use crate::applied::retention::STRETCH_BYTES;
 use crate::command::{BeginTransaction, Marker, ProducerEpoch};
+use crate::kernel::references::STRETCH_BYTES;
 
 pub(super) const SEGMENT: u64 = 4 * STRETCH_BYTES;
 pub(super) const HOUR_MS: u64 = 3_600_000;

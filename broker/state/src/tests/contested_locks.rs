@@ -27,12 +27,16 @@ impl Pair {
     fn lock(&mut self, client: &str) -> bool {
         let leader = &mut self.replicas[self.leader];
         let plan = leader.state.plan_locks(self.group, ClientHash::of(client), &[self.queue], leader.now);
-        let outcomes = match plan.command.as_ref().map(|command| leader.propose(command)) {
+        let outcomes = match plan
+            .command
+            .as_ref()
+            .map(|command| leader.propose(&Command::LockQueues(command.clone())))
+        {
             Some(Answer::QueuesLocked(outcomes)) => outcomes,
             _ => Vec::new(),
         };
         if let Some(contest) = &plan.contest {
-            assert_eq!(leader.propose(contest), Answer::LocksContested);
+            assert_eq!(leader.propose(&Command::ContestLocks(contest.clone())), Answer::LocksContested);
         }
         let log = leader.log.clone();
         let follower = &mut self.replicas[1 - self.leader];

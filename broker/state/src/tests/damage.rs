@@ -6,13 +6,15 @@ use std::path::PathBuf;
 
 use super::snapshots::{Node, for_peer, stream};
 use super::*;
-use crate::consume_queue::run::{Run, write_run};
-use crate::consume_queue::tail::Tail;
-use crate::consume_queue::{ConsumeQueueIndex, Part, QueueKey, SealedParts};
-use crate::damage::Damage;
-use crate::key_index::{KeyEntry, KeyRun};
-use crate::list_file::Output;
-use crate::runs::{RunFile, write_sorted};
+use crate::index::consume_queue::run::{Run, write_run};
+use crate::index::consume_queue::tail::Tail;
+use crate::index::consume_queue::{ConsumeQueueIndex, Part, QueueKey, SealedParts};
+use crate::index::damage::Damage;
+use crate::index::list_file::Output;
+use crate::index::runs::RunFile;
+use crate::index::runs::sorted::write_sorted;
+use crate::kernel::key_index::{KeyEntry, KeyRun};
+use crate::kernel::state::HasKernel as _;
 
 fn flip(path: &Path, at: u64) {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).expect("a file"), [0]);
@@ -192,7 +194,7 @@ fn ids_are_given_up_only_by_a_sole_replica_that_cannot_rebuild_them() {
                 10,
                 "messages are lost"
             );
-            assert_eq!(state.applied_state().window.len(), 10, "the ids of the intact file stay");
+            assert_eq!(state.applied_state().kernel().window.len(), 10, "the ids of the intact file stay");
         }
     }
 }

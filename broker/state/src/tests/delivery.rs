@@ -1,5 +1,5 @@
 use super::*;
-use crate::applied::leases::RELEASED_CLIENT_INVISIBLE_MS;
+use crate::delivery::leases::RELEASED_CLIENT_INVISIBLE_MS;
 
 const INVISIBLE_MS: u64 = 30_000;
 
@@ -206,7 +206,7 @@ fn only_leases_to_be_renewed_are_named_and_only_near_their_end() {
     let mut consumer = consumer(2);
     let request = consumer.replica.request(consumer.group, consumer.topic, 1);
     let plan = consumer.replica.state.plan_receive(&request).expect("messages");
-    let command = plan.command(ClientHash::of("push"), 60_000, true, "");
+    let command = Command::LeaseMessages(plan.command(ClientHash::of("push"), 60_000, true, ""));
     consumer.replica.propose(&command);
     plan.settle();
     consumer.receive(1);

@@ -11,6 +11,7 @@ use super::devices::{binding, device_message, record};
 use super::program_leader::Leader;
 use super::programs::Step;
 use super::*;
+use crate::mqtt::HasMqtt as _;
 
 const SUBJECTS: [&str; 4] = ["topic-0", "topic-0/a", "topic-0/b/c", "topic-2/a"];
 const FILTERS: [&str; 5] = ["#", "topic-0/+", "topic-2/#", "$share/a/#", "$share/b/topic-0/a"];
@@ -247,7 +248,7 @@ proptest! {
         let (applied, stream) = leader.replica.state.snapshot().expect("a snapshot");
         let restored = Replica::in_memory();
         restored.state.restore(applied.expect("entries"), stream).expect("restored");
-        let [kept, rebuilt] = [&leader.replica, &restored].map(|it| format!("{:#?}", it.state.applied_state().devices));
+        let [kept, rebuilt] = [&leader.replica, &restored].map(|it| format!("{:#?}", it.state.applied_state().mqtt()));
         prop_assert_eq!(kept, rebuilt);
     }
 
@@ -261,6 +262,6 @@ proptest! {
         let stats = leader.replica.state.device_stats();
         prop_assert_eq!((stats.sessions, stats.connected, stats.sessions_bytes), (0, 0, 0));
         let applied = leader.replica.state.applied_state();
-        prop_assert_eq!(applied.devices.shares.unused.len(), applied.devices.shares.by_number.len());
+        prop_assert_eq!(applied.mqtt().shares_in_use(), 0);
     }
 }

@@ -7,6 +7,8 @@ use ledgermq_common::devices::{
 use ledgermq_common::subjects::{DEFAULT_TOPIC, share_group};
 
 use super::*;
+use crate::machine::applied::Part as _;
+use crate::mqtt::Mqtt;
 
 const HOME: &str = "home";
 
@@ -296,7 +298,7 @@ fn a_full_table_rejects_a_new_retained_message_and_still_replaces_an_old_one() {
     let epoch = home.connect("sensor", |_| {}).epoch;
     let [old, new] = ["old", "new"].map(|subject| device_message(subject, "1", true));
     home.publish((epoch, 1), &[(0, &old)], &[]);
-    home.replica.state.applied_state_mut().devices.retained.bytes = RETAINED_BYTES_MAX;
+    Mqtt::of_mut(&mut home.replica.state.applied_state_mut()).set_retained_bytes(RETAINED_BYTES_MAX);
     let not_stored = [(0, NotStored::RetainedFull)].into();
     let answer = home.publish((epoch, 2), &[(7, &new), (0, &old)], &[]);
     assert_eq!(answer, DeviceAnswer::Published { messages: 2, not_stored, stored: vec![1] });

@@ -2,6 +2,8 @@
 //! leaves for the others.
 
 use super::*;
+use crate::delivery::HasDelivery as _;
+use crate::kernel::state::HasKernel as _;
 
 struct Members {
     replica: Replica,
@@ -33,7 +35,12 @@ impl Members {
     /// The offsets of queue 0 that a member gets.
     fn receive(&mut self, tag: &str, max: u32) -> Vec<u64> {
         let Some(plan) = self.replica.state.plan_receive(&self.request(tag, max)) else { return Vec::new() };
-        match self.replica.propose(&plan.command(ClientHash::of(tag), 30_000, false, "")) {
+        match self.replica.propose(&Command::LeaseMessages(plan.command(
+            ClientHash::of(tag),
+            30_000,
+            false,
+            "",
+        ))) {
             Answer::Leased(granted) => granted.iter().map(|lease| lease.offset.get()).collect(),
             other => panic!("{other:?}"),
         }
@@ -41,9 +48,8 @@ impl Members {
 
     fn unseen(&self) -> Vec<(u64, u64)> {
         let applied = self.replica.state.applied_state();
-        let end = applied.topics.get(&self.topic).expect("the topic").queues[0].max;
-        let subscription = applied.subscriptions.get(&(self.group, self.topic));
-        let progress = subscription.and_then(|subscription| subscription.queues.get(&0));
+        let end = applied.kernel().topics.get(&self.topic).expect("the topic").queues[0].max;
+        let progress = applied.delivery().progress_of((self.group, self.topic, 0));
         progress.map_or(vec![(0, end)], |progress| progress.unseen(end).collect())
     }
 }
@@ -104,7 +110,7 @@ fn an_ended_delivery_of_another_member_stays_its_own() {
     let of_blue = plan.messages().iter().position(|message| message.offset.get() == 1).expect("planned");
     plan.leave_nth(of_blue);
     assert_eq!(plan.delivers(), 1);
-    members.replica.propose(&plan.command(ClientHash::of("red"), 30_000, false, ""));
+    members.replica.propose(&Command::LeaseMessages(plan.command(ClientHash::of("red"), 30_000, false, "")));
     drop(plan);
     assert_eq!(members.receive("blue", 10), [1]);
 }
@@ -122,9 +128,12 @@ fn messages_left_by_their_record_split_what_is_seen_around_them() {
         }
     }
     plan.keep_first(8);
-    let Answer::Leased(granted) =
-        members.replica.propose(&plan.command(ClientHash::of("red"), 30_000, false, ""))
-    else {
+    let Answer::Leased(granted) = members.replica.propose(&Command::LeaseMessages(plan.command(
+        ClientHash::of("red"),
+        30_000,
+        false,
+        "",
+    ))) else {
         panic!("leased");
     };
     assert_eq!(offsets(&granted), [(0, 0), (0, 3), (0, 6)]);

@@ -9,7 +9,8 @@ use proptest::test_runner::TestRunner;
 use super::program_leader::Leader;
 use super::programs::steps;
 use super::*;
-use crate::meta_store::{Change, Checkpoint, MemoryStore, MetaStore, SledStore};
+use crate::machine::meta_store::sled_store::SledStore;
+use crate::machine::meta_store::{Change, Checkpoint, MemoryStore, MetaStore};
 
 /// A log long enough to leave something in every kind of record.
 fn history(count: usize) -> (Log, StateDigest) {
@@ -289,7 +290,7 @@ fn a_checkpoint_that_is_held_up_is_a_backlog_which_ends_by_itself() {
     let state = with_checkpoints_every(CHECKPOINT_BYTES, directory.path());
     let mut replica = Replica { state: Arc::clone(&state), log: Log::default(), now: UnixMillis(START) };
     let topic = replica.topic("orders", 1);
-    let held = state.files.lock();
+    let held = state.local.files.lock();
     // Each message is in the ConsumeQueue and in the key index.
     for batch in 0..crate::machine::BACKLOG_ENTRIES / 2 / 100 {
         assert!(!state.has_write_backlog());

@@ -2,8 +2,8 @@
 
 use super::dead_letters::letter;
 use super::*;
-use crate::applied::ends::{LOSS_REPORTED_MS, RANGES_MAX};
 use crate::command::{SetGroupMode, SkipMessages};
+use crate::delivery::ends::{LOSS_REPORTED_MS, RANGES_MAX};
 use crate::names::GroupMode;
 
 const QUEUE: QueueId = QueueId(0);

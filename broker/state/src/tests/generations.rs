@@ -112,7 +112,12 @@ impl Growing {
         let Some(plan) = self.replica.state.plan_ordered_receive(&request, &mut order_of) else {
             return Vec::new();
         };
-        match self.replica.propose(&plan.command(ClientHash::of("client"), 10_000, false, "")) {
+        match self.replica.propose(&Command::LeaseInOrder(plan.command(
+            ClientHash::of("client"),
+            10_000,
+            false,
+            "",
+        ))) {
             Answer::Leased(granted) => granted,
             other => panic!("{other:?}"),
         }
@@ -360,6 +365,6 @@ fn a_generation_that_ends_with_a_filtered_message_is_drained() {
     steps.grow(1, 2);
     let plan =
         steps.replica.state.plan_ordered_receive(&request, &mut order_of).expect("a plan that skips it");
-    steps.replica.propose(&plan.command(ClientHash::of("client"), 10_000, false, ""));
+    steps.replica.propose(&Command::LeaseInOrder(plan.command(ClientHash::of("client"), 10_000, false, "")));
     assert!(steps.has_drained(0));
 }

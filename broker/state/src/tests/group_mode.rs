@@ -81,7 +81,8 @@ fn offsets_begin_at_the_lowest_message_that_is_not_acknowledged() {
     let held = bed.receive(4);
     bed.replica.ack(bed.group, bed.topic, &[held[0], held[2], held[3]]);
     assert_eq!(bed.plan(GroupMode::Offsets, true), ModePlan::OfOthers);
-    let command = bed.plan(GroupMode::Offsets, false).command().expect("nobody leases");
+    let command =
+        bed.plan(GroupMode::Offsets, false).command().map(Command::SetGroupMode).expect("nobody leases");
     assert_eq!(bed.replica.propose(&command), Answer::GroupMode(GroupMode::Offsets));
     assert_eq!(bed.plan(GroupMode::Offsets, true), ModePlan::InForce);
     assert_eq!((bed.offset(0), bed.offset(1)), (Some(1), Some(0)), "also where nothing was yet");
@@ -107,7 +108,8 @@ fn leases_begin_at_the_committed_offset_once_nobody_pulls() {
     assert_eq!(bed.plan(GroupMode::Leases, false), ModePlan::OfOthers, "it may only be restarting");
     assert_eq!(bed.set(GroupMode::Leases), Answer::GroupMode(GroupMode::Offsets), "whatever a leader thinks");
     bed.replica.pass_ms(1);
-    let command = bed.plan(GroupMode::Leases, false).command().expect("nobody pulls");
+    let command =
+        bed.plan(GroupMode::Leases, false).command().map(Command::SetGroupMode).expect("nobody pulls");
     assert_eq!(bed.replica.propose(&command), Answer::GroupMode(GroupMode::Leases));
     assert_eq!(offsets(&bed.receive(9)), [(0, 4), (0, 5)]);
     let late = bed.commit(0, 6, Some(mark));
@@ -147,7 +149,8 @@ fn a_group_that_is_set_to_pop_does_not_wait_for_who_pulled() {
         bed.replica.state.others_receive(bed.group, b) && !bed.replica.state.others_receive(bed.group, a)
     );
     bed.join(member("b", "*").popping());
-    let command = bed.plan(GroupMode::Leases, false).command().expect("nobody pulls");
+    let command =
+        bed.plan(GroupMode::Leases, false).command().map(Command::SetGroupMode).expect("nobody pulls");
     assert_eq!(bed.replica.propose(&command), Answer::GroupMode(GroupMode::Leases));
     assert_eq!(offsets(&bed.receive(9)), [(0, 0), (0, 1), (0, 2)]);
 }

@@ -78,7 +78,7 @@ impl Bed {
     fn receive(&mut self, client: &str, max: u32) -> Vec<Granted> {
         let Some(plan) = self.plan(client, max) else { return Vec::new() };
         let planned = plan.messages().len();
-        match self.replica.propose(&plan.command(10_000, false, "")) {
+        match self.replica.propose(&Command::LeaseInOrder(plan.command(10_000, false, ""))) {
             Answer::Leased(granted) => {
                 assert_eq!(granted.len(), planned, "an undisturbed plan is granted");
                 granted
@@ -230,7 +230,10 @@ fn the_newest_reader_of_an_exclusive_group_takes_over_and_a_full_list_does_not_t
     assert_eq!(bed.taken("old"), ["a"]);
     assert_eq!(bed.taken("new"), [""; 0]);
     // Planned before, applied after: nothing for one that does not read it any more.
-    assert_eq!(bed.replica.propose(&plan.command(10_000, false, "")), Answer::Leased(Vec::new()));
+    assert_eq!(
+        bed.replica.propose(&Command::LeaseInOrder(plan.command(10_000, false, ""))),
+        Answer::Leased(Vec::new())
+    );
     assert_eq!(bed.got("new", 10), [at("a", 0)], "it goes on where the group was");
 
     bed.sync("old", LiteAction::Replace, &["a", "b"]);

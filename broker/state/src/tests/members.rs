@@ -59,7 +59,9 @@ impl Bed {
     /// As a heartbeat does it.
     fn hear(&mut self, member: &Member) -> bool {
         let plan = self.replica.state.plan_join(self.group, member, self.replica.now);
-        plan.is_some_and(|command| matches!(self.replica.propose(&command), Answer::Joined(_)))
+        plan.is_some_and(|command| {
+            matches!(self.replica.propose(&Command::JoinGroup(command)), Answer::Joined(_))
+        })
     }
 
     fn names(&self) -> Vec<String> {
@@ -75,7 +77,11 @@ impl Bed {
     }
 
     fn carry_out(&mut self, plan: &LockPlan) -> Vec<u32> {
-        let outcomes = match plan.command.as_ref().map(|command| self.replica.propose(command)) {
+        let outcomes = match plan
+            .command
+            .as_ref()
+            .map(|command| self.replica.propose(&Command::LockQueues(command.clone())))
+        {
             None => Vec::new(),
             Some(Answer::QueuesLocked(outcomes)) => outcomes,
             Some(other) => panic!("{other:?}"),
@@ -227,7 +233,7 @@ fn a_group_at_the_first_level_has_neither() {
     assert_eq!(bed.join(member("a", "*")), Answer::Refused(Refusal::Malformed));
     let plan = bed.plan("a", &[0]);
     let refused = Answer::Refused(Refusal::Malformed);
-    assert_eq!(bed.replica.propose(&plan.command.expect("a free queue")), refused);
+    assert_eq!(bed.replica.propose(&Command::LockQueues(plan.command.expect("a free queue"))), refused);
     assert_eq!(bed.replica.state.state_digest().records, before);
 }
 
@@ -305,7 +311,7 @@ proptest! {
                 Step::Hear(client) => {
                     let member = member(&name(client), "*");
                     match bed.replica.state.plan_join(bed.group, &member, bed.replica.now) {
-                        Some(command) => ways.push(Way::Join { client, command: Box::new(command) }),
+                        Some(command) => ways.push(Way::Join { client, command: Box::new(Command::JoinGroup(command)) }),
                         None => {
                             clients.heard.insert(client, now);
                         }
@@ -337,7 +343,7 @@ proptest! {
                     // What was on its way is in the log of the new leader, or nowhere.
                     for way in std::mem::take(&mut ways).into_iter().step_by(2) {
                         let command = match way {
-                            Way::Lock { plan, .. } => plan.command.expect("it is on its way"),
+                            Way::Lock { plan, .. } => Command::LockQueues(plan.command.expect("it is on its way")),
                             Way::Join { command, .. } => *command,
                             Way::Leave(leave) => Command::LeaveGroup(leave),
                         };

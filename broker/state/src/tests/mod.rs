@@ -248,7 +248,7 @@ impl Replica {
     ) -> Vec<Granted> {
         let request = self.request(group, topic, max);
         let Some(plan) = self.state.plan_receive(&request) else { return Vec::new() };
-        let command = plan.command(ClientHash::of("client"), invisible_ms, false, "");
+        let command = Command::LeaseMessages(plan.command(ClientHash::of("client"), invisible_ms, false, ""));
         match self.propose(&command) {
             Answer::Leased(granted) => granted,
             other => panic!("{other:?}"),

@@ -1,7 +1,7 @@
 //! The backward search of the key index.
 
 use super::*;
-use crate::applied::retention::STRETCH_BYTES;
+use crate::kernel::references::STRETCH_BYTES;
 
 fn keyed(id: &str) -> NewMessage {
     let mut message = message(0, id);

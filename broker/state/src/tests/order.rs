@@ -52,7 +52,12 @@ impl Ordered {
     }
 
     fn propose(&mut self, plan: &OrderedPlan, invisible_ms: u64, attempt_id: &str) -> Vec<Granted> {
-        match self.replica.propose(&plan.command(ClientHash::of("client"), invisible_ms, false, attempt_id)) {
+        match self.replica.propose(&Command::LeaseInOrder(plan.command(
+            ClientHash::of("client"),
+            invisible_ms,
+            false,
+            attempt_id,
+        ))) {
             Answer::Leased(granted) => granted,
             other => panic!("{other:?}"),
         }

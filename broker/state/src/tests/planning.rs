@@ -9,7 +9,8 @@ fn topic_with(queues: u32, messages: &[NewMessage]) -> (Replica, ConsumerGroupId
 }
 
 fn propose(replica: &mut Replica, plan: &LeasePlan) -> Vec<Granted> {
-    match replica.propose(&plan.command(ClientHash::of("client"), 30_000, false, "")) {
+    match replica.propose(&Command::LeaseMessages(plan.command(ClientHash::of("client"), 30_000, false, "")))
+    {
         Answer::Leased(granted) => granted,
         other => panic!("{other:?}"),
     }

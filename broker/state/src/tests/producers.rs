@@ -6,11 +6,13 @@ use ledgermq_records::{BatchBuilder, Codec, Origin, Producer};
 
 use super::*;
 use crate::answer::BatchRefusal;
+use crate::batches::HasBatches as _;
 use crate::command::{
     AddTransactionOffsets, AppendBatches, BatchRecord, BatchSource, BeginTransaction, CatalogChange,
     CatalogEntry, ChangeCatalog, DecideTransaction, ExtendTransaction, InitProducer, Marker, ProducerEpoch,
     TransactionSerial,
 };
+use crate::storage::HasStorage as _;
 
 const TOPIC: TopicId = TopicId(1);
 const TIMEOUT_MS: u32 = 10_000;
@@ -220,6 +222,11 @@ impl Producers {
     }
 }
 
+fn aborted_below(state: &BrokerState, end: u64) -> Vec<std::ops::Range<u64>> {
+    let applied = state.applied_state();
+    applied.storage().aborted_ranges(applied.batches(), TOPIC, 0, 0, end)
+}
+
 #[test]
 fn a_producer_stores_each_batch_once_and_in_order() {
     let mut group = Producers::new();
@@ -290,7 +297,7 @@ fn consumers_get_committed_batches_once_every_earlier_transaction_has_ended() {
     for plan in group.0.state.expiry_plan(group.0.now, 1, None) {
         group.0.propose(&Command::ExpireMessages(plan));
     }
-    assert_eq!(group.0.state.applied_state().aborted_ranges(TOPIC, 0, 0, 7), []);
+    assert_eq!(aborted_below(&group.0.state, 7), []);
 }
 
 #[test]
@@ -417,7 +424,7 @@ fn transactions_are_bounded_and_idle_ids_and_deleted_topics_leave_nothing() {
     group.write(producer, 0).unwrap();
     group.0.propose(&Command::DeleteTopic(DeleteTopic { name: "t".to_owned() }));
     group.end("idle", begun, false);
-    assert_eq!(group.0.state.applied_state().aborted_ranges(TOPIC, 0, 0, 9), []);
+    assert_eq!(aborted_below(&group.0.state, 9), []);
     assert_eq!(group.0.state.active_producers(TOPIC, QueueId(0), 10), []);
     group.0.pass_ms(7 * DAY_MS + 1);
     group.init("new");

@@ -57,7 +57,8 @@ impl Leader {
                 }
                 let Some(plan) = self.replica.state.plan_receive(&request) else { return };
                 let client = ClientHash(u64::from(*client));
-                let command = plan.command(client, *invisible_ms, *max % 2 == 0, "attempt");
+                let command =
+                    Command::LeaseMessages(plan.command(client, *invisible_ms, *max % 2 == 0, "attempt"));
                 let command = command.encode(self.replica.now);
                 if let Answer::Leased(granted) = self.propose(command) {
                     assert_eq!(granted.len(), plan.messages().len(), "an undisturbed plan is granted");
@@ -469,7 +470,8 @@ impl Leader {
                     now: self.replica.now,
                 });
                 let Some(plan) = plan else { return };
-                let command = plan.command(5_000, false, "attempt").encode(self.replica.now);
+                let command =
+                    Command::LeaseInOrder(plan.command(5_000, false, "attempt")).encode(self.replica.now);
                 if let Answer::Leased(granted) = self.propose(command) {
                     assert_eq!(granted.len(), plan.messages().len(), "an undisturbed plan is granted");
                     self.granted.extend(granted.into_iter().map(|lease| (group, topic, lease)));
@@ -509,7 +511,9 @@ impl Leader {
             Step::Join(group, client, mind) => {
                 let member = member(&format!("client-{client}"), &format!("tag-{mind}"));
                 let group = ConsumerGroupId(*group);
-                if let Some(command) = self.replica.state.plan_join(group, &member, self.replica.now) {
+                if let Some(command) =
+                    self.replica.state.plan_join(group, &member, self.replica.now).map(Command::JoinGroup)
+                {
                     self.propose_command(&command);
                 }
             }
@@ -525,7 +529,12 @@ impl Leader {
                 let queues: Vec<_> = queues.iter().map(|queue| (TopicId(*topic), QueueId(*queue))).collect();
                 let now = self.replica.now;
                 let plan = self.replica.state.plan_locks(ConsumerGroupId(*group), client, &queues, now);
-                for command in plan.command.into_iter().chain(plan.contest) {
+                for command in plan
+                    .command
+                    .map(Command::LockQueues)
+                    .into_iter()
+                    .chain(plan.contest.map(Command::ContestLocks))
+                {
                     self.propose_command(&command);
                 }
             }

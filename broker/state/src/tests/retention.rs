@@ -1,7 +1,7 @@
 use super::dead_letters::letter;
 use super::*;
-use crate::applied::retention::STRETCH_BYTES;
 use crate::command::{CountTransactionChecks, NewHalf, TransactionCheck};
+use crate::kernel::references::STRETCH_BYTES;
 
 const HOUR_MS: u64 = 3_600_000;
 const SEGMENT: u64 = 4 * STRETCH_BYTES;

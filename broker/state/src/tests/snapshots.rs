@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ledgermq_raft_store::SnapshotReader;
 
 use super::*;
-use crate::key_index::KeyEntry;
-use crate::list_file::Output;
-use crate::runs::write_sorted;
+use crate::index::list_file::Output;
+use crate::index::runs::sorted::write_sorted;
+use crate::kernel::key_index::KeyEntry;
 
 /// A replica as it is in a group: Raft has said where the snapshots are.
 pub(super) struct Node {

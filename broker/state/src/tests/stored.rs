@@ -2,8 +2,9 @@
 //! makes, as earlier releases wrote them.
 
 use super::*;
-use crate::applied::Applied;
-use crate::records::{RecordKey, RecordValue};
+use crate::encoding::record_keys::RecordKey;
+use crate::machine::applied::Applied;
+use crate::machine::records::RecordValue;
 
 /// One entry a line: where its command lies in the log, and the command.
 const LOG: &str = include_str!("stored/log.txt");

@@ -9,7 +9,8 @@
 
 use super::stored::{COMMANDS, bytes, digits, records};
 use super::*;
-use crate::records::{RecordKey, RecordValue};
+use crate::encoding::record_keys::RecordKey;
+use crate::machine::records::RecordValue;
 
 /// The kinds of commands, by the level that introduced them.
 const KINDS: [&[u8]; 5] = [

@@ -1,8 +1,8 @@
 use ledgermq_common::limits::TRANSACTION_OUTCOME_MS;
 
 use super::*;
-use crate::applied::retention::STRETCH_BYTES;
-use crate::applied::transaction_conflicts::OTHER_CONFLICTS_MAX;
+use crate::kernel::references::STRETCH_BYTES;
+use crate::transactions::conflicts::OTHER_CONFLICTS_MAX;
 
 const SEGMENT: u64 = 4 * STRETCH_BYTES;
 

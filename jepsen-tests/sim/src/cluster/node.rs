@@ -114,6 +114,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
         let config =
             StateConfig { group: GroupId(id), directory: None, checkpoints: CheckpointMode::OnDemand };
         let state = BrokerState::open(config, Arc::new(WakeLongPolls(Arc::clone(&waiters))))?;
+        state.assert_invariants();
         let machine = Witnessed {
             node: index,
             group: id,

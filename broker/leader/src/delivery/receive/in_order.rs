@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
 use ledgermq_state as state;
+use ledgermq_state::Command;
 use ledgermq_state::{ConsumerGroupView, IndexEntry, OrderKey, OrderedPlan, TopicView};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records, fills_answer};
@@ -36,7 +37,7 @@ impl super::Poll<'_> {
     /// As `look`, for a group that consumes in order.
     pub(super) async fn look_in_order(&self, skipped_min: usize, others: &Others) -> Result<Look, Ended> {
         let Some(mut plan) = self.plan_in_order(others)? else { return Ok(Look::Nothing) };
-        let gaps = plan.take_gaps(self.client);
+        let gaps = plan.take_gaps(self.client).map(Command::LeaseMessages);
         if let Some(skip) = &gaps {
             self.delivery.kernel.propose(skip.encode(self.delivery.kernel.now())).await?;
         }
@@ -55,12 +56,12 @@ impl super::Poll<'_> {
         }
         let planned: Vec<_> = plan.messages().iter().map(|m| ((m.queue, m.offset), m.entry)).collect();
         let more = planned.len() >= self.batch as usize || fills_answer(&planned);
-        let command = plan.command(
+        let command = Command::LeaseInOrder(plan.command(
             self.client,
             self.request.invisible_ms,
             self.request.auto_renew,
             self.request.attempt_id.as_deref().unwrap_or_default(),
-        );
+        ));
         let granted = self.propose_lease(command, planned.len(), move || plan.settle()).await;
         self.wake_others(is_left);
         self.deliver(granted?, &planned, records, more)

@@ -4,6 +4,7 @@
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state as state;
+use ledgermq_state::Command;
 use ledgermq_state::{LiteReceive, TopicView};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records};
@@ -25,11 +26,11 @@ impl super::Poll<'_> {
         };
         let planned: Vec<_> =
             plan.messages().map(|(queue, offset, entry)| ((queue, offset), entry)).collect();
-        let command = plan.command(
+        let command = Command::LeaseInOrder(plan.command(
             self.request.invisible_ms,
             self.request.auto_renew,
             self.request.attempt_id.as_deref().unwrap_or_default(),
-        );
+        ));
         let granted = self.propose_lease(command, planned.len(), || {}).await?;
         self.deliver(granted, &planned, Records::default(), false)
     }

@@ -1,0 +1,107 @@
+//! Consumer groups that a client created, and their expiry (ADR 0041).
+//!
+//! | Record | Key | Value |
+//! |---|---|---|
+//! | `AutoCreated` | `m` 6, consumer group u32 | none: the record exists or it does not |
+//!
+//! Invariant: a consumer group expires only if a new group of the same name would receive exactly the same
+//! messages. The leader decides which groups are idle; apply checks the rest again.
+//!
+//! | State that keeps a group | What its removal would cause |
+//! |---|---|
+//! | an administrator created or configured it, or it predates the mark | lost settings |
+//! | a committed offset or a reset in an existing topic | a client that starts at the end of a queue would skip messages |
+//! | a lease, or a consumed message that is still retained | redelivery, and a lost attempt count |
+//! | a member, a queue lock, a lite subscription, differing filters, a drained generation | lost ownership or order |
+//! | a retry or dead-letter topic | messages that only the group's name leads to |
+
+use std::ops::RangeInclusive;
+
+use ledgermq_common::names::{dead_letter_topic, retry_topic};
+
+use super::progress::Subscription;
+use super::{Delivery, HasDelivery};
+use crate::encoding::record_keys::RecordKey;
+use crate::kernel::Kernel;
+use crate::kernel::commands::naming::ExpireConsumerGroups;
+use crate::kernel::state::State;
+use crate::names::{ClientHash, ConsumerGroupId, TopicId};
+
+fn all_topics(group: ConsumerGroupId) -> RangeInclusive<(ConsumerGroupId, TopicId)> {
+    (group, TopicId(0))..=(group, TopicId(u32::MAX))
+}
+
+impl Delivery {
+    fn may_expire(&self, kernel: &Kernel, id: ConsumerGroupId) -> bool {
+        let Some(group) = kernel.consumer_groups.get(&id) else { return false };
+        let all_queues = (id, TopicId(0), 0)..=(id, TopicId(u32::MAX), u32::MAX);
+        kernel.auto_created.contains(&id)
+            && !self.pops.contains(&id)
+            && !self.lite.attributes.contains_key(&id)
+            && self.offsets.committed.range(all_queues).next().is_none()
+            && self.offsets.resets.range(all_topics(id)).next().is_none()
+            && self.members.of_group(id).next().is_none()
+            && self.members.locks_of_group(id).next().is_none()
+            && self.lite.clients.range((id, ClientHash(0))..=(id, ClientHash(u64::MAX))).next().is_none()
+            && self.filters.range(all_topics(id)).next().is_none()
+            && self.drained.range(all_topics(id)).next().is_none()
+            && !kernel.topic_names.contains_key(&retry_topic(&group.name))
+            && !kernel.topic_names.contains_key(&dead_letter_topic(&group.name))
+            && self.subscriptions.range(all_topics(id)).all(|(key, of)| self.is_at_oldest(kernel, key.1, of))
+    }
+
+    /// Whether the subscription stands where a new one starts: at the oldest retained message of each queue.
+    fn is_at_oldest(&self, kernel: &Kernel, topic: TopicId, subscription: &Subscription) -> bool {
+        subscription.queues.iter().all(|(&queue, progress)| {
+            let range = kernel.topics.get(&topic).and_then(|topic| topic.queues.get(queue as usize));
+            progress.leases.is_empty() && range.is_some_and(|range| progress.next <= range.min)
+        })
+    }
+
+    /// Unlike `delete_consumer_group`, this visits only the records of the listed groups.
+    pub(crate) fn expire_consumer_groups(
+        &mut self,
+        kernel: &mut Kernel,
+        command: &ExpireConsumerGroups,
+    ) -> Vec<String> {
+        let (mut expired, mut ids) = (Vec::new(), std::collections::BTreeSet::new());
+        for &id in &command.consumer_groups {
+            if !self.may_expire(kernel, id) {
+                continue;
+            }
+            let Some(name) = kernel.consumer_groups.get(&id).map(|group| group.name.clone()) else {
+                continue;
+            };
+            kernel.remove_consumer_group(&name);
+            let subscribed: Vec<_> = self.subscriptions.range(all_topics(id)).map(|(key, _)| *key).collect();
+            for key in subscribed {
+                self.drop_subscription(kernel, key);
+            }
+            let unread = self.expired_unread.range(all_topics(id));
+            for key in unread.map(|(key, _)| *key).collect::<Vec<_>>() {
+                self.expired_unread.remove(&key);
+                kernel.dirty.insert(RecordKey::ExpiredUnread(key));
+            }
+            self.drop_mode(kernel, id);
+            expired.push(name);
+            ids.insert(id);
+        }
+        self.drop_ends_where(kernel, |group, _| ids.contains(&group));
+        expired
+    }
+}
+
+impl<S: HasDelivery> State<S> {
+    /// The consumer groups whose removal would lose nothing ([`auto_created`](crate::delivery::idle_groups)).
+    pub fn expirable_consumer_groups(&self) -> Vec<ConsumerGroupId> {
+        let marked: Vec<_> = self.applied_state().kernel().auto_created.iter().copied().collect();
+        // The lock is taken for each group, so that apply does not wait for the whole scan.
+        marked
+            .into_iter()
+            .filter(|&group| {
+                let applied = self.applied_state();
+                applied.delivery().may_expire(applied.kernel(), group)
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,4 @@
+//! The commands that move messages out of old segments.
+
+pub(crate) mod relocation;
+pub(crate) mod seal;

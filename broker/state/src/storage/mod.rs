@@ -1,0 +1,95 @@
+//! Where the messages of a queue are stored: at their first place in the log, relocated, or in kept files. Every read
+//! of a queue passes through this feature.
+
+pub(crate) mod commands;
+pub(crate) mod kept;
+pub(crate) mod opened_batch;
+pub(crate) mod reads;
+pub(crate) mod relocations;
+mod seals;
+pub(crate) mod search;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::Arc;
+
+use ledgermq_common::PhysicalOffset;
+
+use self::commands::seal::Seal;
+use self::kept::store::KeptStore;
+use self::kept::{KeptFiles, QueueRef};
+use self::relocations::Relocation;
+use self::seals::PendingSeal;
+use crate::batches::HasBatches;
+use crate::kernel::Kernel;
+use crate::kernel::effects::Effects;
+use crate::kernel::feature::{DeletedMessages, Feature, OwedScan};
+use crate::kernel::inconsistency::{Inconsistency, require};
+use crate::kernel::time::Rewind;
+use crate::names::{ConsumerGroupId, TopicId};
+
+#[derive(Debug, Default)]
+pub(crate) struct Storage {
+    relocations: BTreeMap<QueueRef, Relocation>,
+    seals: BTreeMap<QueueRef, Seal>,
+    pending_seals: BTreeMap<QueueRef, Arc<PendingSeal>>,
+    /// Those of this replica.
+    kept: Arc<KeptFiles>,
+}
+
+pub(crate) trait HasStorage: HasBatches {
+    fn storage(&self) -> &Storage;
+
+    /// The one change outside apply: this replica has written or received kept files.
+    fn attach_kept_files(&mut self, files: Arc<KeptFiles>);
+
+    fn kept_store(local: &Self::Local) -> Option<&Arc<KeptStore>>;
+}
+
+impl Feature for Storage {
+    fn topic_deleted(&mut self, kernel: &mut Kernel, topic: TopicId) {
+        self.drop_relocations(kernel, topic);
+        self.drop_seals(kernel, topic);
+    }
+
+    fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
+
+    fn messages_deleted(&mut self, kernel: &mut Kernel, deleted: &mut DeletedMessages, _: &mut Effects) {
+        for (queue, _) in &deleted.queues {
+            self.settle_seal(kernel, (deleted.topic, *queue));
+        }
+    }
+
+    /// Reads correct the store times with the kernel's caps.
+    fn time_rewound(&mut self, _: &mut Kernel, _: Rewind, _: &mut Effects) {}
+
+    fn history_began(&mut self, _: &mut Kernel) {}
+
+    fn owed_records(&mut self, _: &Kernel) -> Option<OwedScan> {
+        None
+    }
+
+    fn oldest_reference(&self) -> Option<(PhysicalOffset, TopicId)> {
+        None
+    }
+
+    fn check_references(&self, _: &Kernel) -> Result<(), Inconsistency> {
+        Ok(())
+    }
+
+    fn check_invariants(&self, kernel: &Kernel) -> Result<(), Inconsistency> {
+        for (&(topic, queue), seal) in &self.seals {
+            let ascend = kernel
+                .range(topic, queue)
+                .is_some_and(|range| [seal.tombstones_end, seal.clean_end, seal.end, range.max].is_sorted());
+            require(ascend, "seal of topic", topic.get())?;
+        }
+        for queue in self.pending_seals.keys() {
+            require(self.seals.contains_key(queue), "pending seal of topic", queue.0.get())?;
+        }
+        kernel.require_topics("relocation of topic", self.relocations.keys().map(|queue| queue.0))
+    }
+}
