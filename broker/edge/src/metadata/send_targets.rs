@@ -23,23 +23,12 @@ use ledgermq_common::message::MessageType;
 
 use crate::request::TopicDescription;
 
-/// A generation that no topic has: a leader answers a repeat that names it, and stores nothing else.
-pub const REPEATS_ONLY: u32 = u32::MAX;
-/// The same, and from then on the broker group stores no attempt of the send.
-pub const HAND_OVER: u32 = u32::MAX - 1;
-/// The same, and it ends a handover.
-pub const TAKE_BACK: u32 = u32::MAX - 2;
 /// How long an attempt may be on its way after it was routed.
 const IN_FLIGHT_MS: u64 = 60_000;
 /// Longer than an edge believes that a group lacks a topic.
 const KNOWN_AFTER_MS: u64 = 5_000;
 /// Longer than an edge believes that a group is still closed.
 const REOPENING_KNOWN_AFTER_MS: u64 = 60_000;
-
-/// Whether a send with this generation only asks for duplicates.
-pub const fn is_question(generation: u32) -> bool {
-    generation >= TAKE_BACK
-}
 
 /// What the last change of a topic in one broker group means for retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -37,8 +37,8 @@ use crate::policy::admission::Admitted;
 use crate::produce::order::{self, MOVED_PAUSE, Place};
 use crate::request::validate::{self, Invalid};
 use crate::request::{
-    BatchTopic, CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused, StoreBatch, Stored,
-    TopicDescription, answer_by,
+    BatchTopic, CallContext, CallFailed, Code, GroupRequest, GroupResponse, Purpose, Refused, StoreBatch,
+    Stored, TopicDescription, answer_by,
 };
 
 struct Batch {
@@ -116,11 +116,11 @@ impl Producer {
                 Box::pin(self.check_tombstones_of_batch(context, &chosen, &batch.messages)).await?;
             }
             let mut attempts = Vec::new();
-            for (group, generation) in
+            for (group, question) in
                 Box::pin(self.questions(context, &batch.topics, &carriers, was_moved)).await?
             {
                 let mut attempt = batch.attempt(&group, &[]);
-                attempt.topics.iter_mut().for_each(|topic| topic.generation = generation);
+                attempt.topics.iter_mut().for_each(|topic| topic.purpose = Purpose::Ask(question));
                 attempts.push(attempt);
             }
             Box::pin(self.announce_batch(context, &chosen, &batch.messages, true)).await;
@@ -382,7 +382,10 @@ impl Batch {
         }
         let generation_of = |topic: &TopicName| generations.get(topic).copied().unwrap_or(0);
         let topics = self.topics.iter();
-        let topics = topics.map(|name| BatchTopic { name: name.clone(), generation: generation_of(name) });
+        let topics = topics.map(|name| BatchTopic {
+            name: name.clone(),
+            purpose: Purpose::Store { generation: generation_of(name) },
+        });
         Attempt { group: group.clone(), topics: topics.collect(), queues }
     }
 }
@@ -499,8 +502,12 @@ mod tests {
         let placed = batch.placed(&topics).expect("places");
         let formers = batch.formers(&placed);
         assert_eq!(formers.iter().map(|of| of.group.clone()).collect::<Vec<_>>(), [name(0)]);
-        let generations = formers[0].topics.iter().map(|topic| topic.generation);
-        assert_eq!(generations.collect::<Vec<_>>(), [0, 0], "asked by what is not served, so not stored");
+        let purposes = formers[0].topics.iter().map(|topic| topic.purpose);
+        assert_eq!(
+            purposes.collect::<Vec<_>>(),
+            [Purpose::STORE; 2],
+            "asked by what is not served, so not stored"
+        );
         assert!(batch.target(&placed).is_err(), "it cannot be stored any more");
     }
 }

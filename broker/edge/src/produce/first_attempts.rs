@@ -18,16 +18,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Producer;
 use super::order::MOVED_PAUSE;
-use crate::metadata::send_targets::{Carriers, HAND_OVER, REPEATS_ONLY, Routing, TAKE_BACK};
+use crate::metadata::send_targets::{Carriers, Routing};
 use crate::request::{
-    CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused, SendRequest, Stored, answer_by,
+    CallContext, CallFailed, Code, GroupRequest, GroupResponse, Purpose, Question, Refused, SendRequest,
+    Stored, answer_by,
 };
 
 /// A broker group that this node knows nothing about delays the keys of the others by at most this.
 const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 
-/// A broker group, and the generation with which it is asked.
-pub(super) type Question = (GroupName, u32);
+/// A broker group, and what it is asked.
+pub(super) type Inquiry = (GroupName, Question);
 
 impl Producer {
     /// The questions in their order. `topics` is not empty.
@@ -37,7 +38,7 @@ impl Producer {
         topics: &[TopicName],
         carriers: &Carriers,
         was_moved: bool,
-    ) -> Result<Vec<Question>, Refused> {
+    ) -> Result<Vec<Inquiry>, Refused> {
         let (chosen, mut others) = (&carriers.chosen, carriers.asked_first.clone());
         if was_moved {
             // Learns the level, without which the send could not be taken back.
@@ -67,26 +68,31 @@ impl Producer {
                 }
             }
         }
-        let all = |generation| Vec::from_iter(others.iter().map(|group| (group.clone(), generation)));
+        let all = |question| Vec::from_iter(others.iter().map(|group| (group.clone(), question)));
         let mut questions = match routing {
             // A send that is found stays handed over, for its next retry.
-            _ if was_moved => [all(REPEATS_ONLY), vec![(chosen.clone(), TAKE_BACK)], all(HAND_OVER)].concat(),
-            Routing::Changing => all(HAND_OVER),
-            Routing::Changed => all(REPEATS_ONLY),
+            _ if was_moved => [
+                all(Question::RepeatsOnly),
+                vec![(chosen.clone(), Question::TakeBack)],
+                all(Question::HandOver),
+            ]
+            .concat(),
+            Routing::Changing => all(Question::HandOver),
+            Routing::Changed => all(Question::RepeatsOnly),
             Routing::Settled => Vec::new(),
         };
-        for (group, generation) in &mut questions {
-            *generation = self.known_question(group, *generation);
+        for (group, question) in &mut questions {
+            *question = self.known_question(group, *question);
         }
         Ok(questions)
     }
 
-    /// The leader of an older release would store a send with another generation than [`REPEATS_ONLY`].
-    pub(super) fn known_question(&self, group: &GroupName, wanted: u32) -> u32 {
+    /// The leader of an older release would store a send with another question than [`Question::RepeatsOnly`].
+    pub(super) fn known_question(&self, group: &GroupName, wanted: Question) -> Question {
         if self.router.leaders().feature_level(group) >= features::SEND_HANDOVERS {
             wanted
         } else {
-            REPEATS_ONLY
+            Question::RepeatsOnly
         }
     }
 
@@ -94,13 +100,13 @@ impl Producer {
     pub(super) async fn first_attempt(
         &self,
         context: &CallContext,
-        questions: &[Question],
+        questions: &[Inquiry],
         messages: Arc<Vec<Message>>,
     ) -> Result<Option<Vec<Stored>>, Refused> {
-        for (group, generation) in questions {
+        for (group, question) in questions {
             self.check_storable(context, group, &messages).await?;
-            let (topic, generation) = (messages[0].topic.clone(), *generation);
-            let send = SendRequest { topic, messages: Arc::clone(&messages), generation, is_joined: false };
+            let (topic, purpose) = (messages[0].topic.clone(), Purpose::Ask(*question));
+            let send = SendRequest { topic, messages: Arc::clone(&messages), purpose, is_joined: false };
             let response = match self.router.call(group, context, &GroupRequest::Send(send)).await {
                 // It has just been removed.
                 Err(CallFailed::UnknownGroup { .. }) => continue,

@@ -22,11 +22,10 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
-use crate::metadata::send_targets::REPEATS_ONLY;
 use crate::metadata::topics::{HostedTopic, is_consistent, place_lite, placed_by};
 use crate::policy::admission::Admitted;
 use crate::request::validate::Invalid;
-use crate::request::{CallContext, Code, Refused, Stored, answer_by};
+use crate::request::{CallContext, Code, Purpose, Question, Refused, Stored, answer_by};
 
 /// Between two attempts while no generation is served: a growth is a few commits.
 pub(crate) const MOVED_PAUSE: Duration = Duration::from_millis(10);
@@ -83,21 +82,13 @@ impl Producer {
                     .iter()
                     .find(|part| part.group == group)
                     .and_then(|part| part.description.placement.as_ref());
-                let generation = if served.is_some_and(|of| of.generation > generation) {
-                    REPEATS_ONLY
+                let context = placed.as_ref().unwrap_or(context);
+                let stored = if served.is_some_and(|of| of.generation > generation) {
+                    let purpose = Purpose::Ask(Question::RepeatsOnly);
+                    self.store_in(context, &[admitted], &group, topic, messages, purpose).await?
                 } else {
-                    generation
+                    self.send_to(context, &[admitted], &group, topic, messages, generation).await?
                 };
-                let stored = self
-                    .send_to(
-                        placed.as_ref().unwrap_or(context),
-                        &[admitted],
-                        &group,
-                        topic,
-                        messages,
-                        generation,
-                    )
-                    .await?;
                 if let Some(stored) = stored {
                     return Ok(stored);
                 }

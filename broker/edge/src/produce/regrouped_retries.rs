@@ -18,11 +18,11 @@ use ledgermq_common::{GroupName, features};
 use tokio::time::timeout;
 
 use super::Producer;
-use crate::metadata::send_targets::{HAND_OVER, REPEATS_ONLY};
 use crate::metadata::topics::order_for;
 use crate::produce::record_batches::packing;
 use crate::request::{
-    BatchTopic, CallContext, Code, GroupRequest, GroupResponse, Refused, SendRequest, StoreBatch, Stored,
+    BatchTopic, CallContext, Code, GroupRequest, GroupResponse, Purpose, Question, Refused, SendRequest,
+    StoreBatch, Stored,
 };
 
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -71,7 +71,7 @@ impl Producer {
             let send = SendRequest {
                 topic: topic.clone(),
                 messages: Arc::clone(messages),
-                generation: 0,
+                purpose: Purpose::STORE,
                 is_joined: false,
             };
             if config.is_compacted() || (!is_atomic && !is_each_deduplicated && packing::is_candidate(&send))
@@ -84,7 +84,9 @@ impl Producer {
                     && (is_each_deduplicated || !is_generated(&message.id))
                 {
                     let group = self.metadata.carrier(context, topic, &message.id).await.ok()?.0.chosen;
-                    if group != *chosen && self.known_question(&group, HAND_OVER) == HAND_OVER {
+                    if group != *chosen
+                        && self.known_question(&group, Question::HandOver) == Question::HandOver
+                    {
                         parts.entry((group, topic.clone())).or_default().push(message.clone());
                     }
                 }
@@ -92,8 +94,12 @@ impl Producer {
         }
         let mut calls = Vec::new();
         for ((group, topic), part) in parts {
-            let send =
-                SendRequest { topic, messages: Arc::new(part), generation: HAND_OVER, is_joined: true };
+            let send = SendRequest {
+                topic,
+                messages: Arc::new(part),
+                purpose: Purpose::Ask(Question::HandOver),
+                is_joined: true,
+            };
             calls.push(async move { self.router.call(&group, context, &GroupRequest::Send(send)).await });
         }
         join_all(calls).await;
@@ -146,7 +152,7 @@ impl Producer {
                 .await
                 .ok()?
                 .filter(|topic| !topic.config.is_compacted())?;
-            topics.push(BatchTopic { name, generation: REPEATS_ONLY });
+            topics.push(BatchTopic { name, purpose: Purpose::Ask(Question::RepeatsOnly) });
         }
         // A leader of the first release would store the messages.
         self.router.all_know(context, group, features::ROSTERS).await.ok()?.then_some(())?;
@@ -154,8 +160,8 @@ impl Producer {
         let request = if is_batch {
             GroupRequest::StoreBatch(StoreBatch { topics, messages })
         } else {
-            let BatchTopic { name: topic, generation } = topics.pop()?;
-            GroupRequest::Send(SendRequest { topic, messages, generation, is_joined: false })
+            let BatchTopic { name: topic, purpose } = topics.pop()?;
+            GroupRequest::Send(SendRequest { topic, messages, purpose, is_joined: false })
         };
         self.router.call(group, context, &request).await.ok()
     }

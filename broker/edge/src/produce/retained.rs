@@ -9,9 +9,8 @@ use ledgermq_common::{GroupName, QueueId, TopicName, features};
 use ledgermq_proto::forward::{DeviceReply, DeviceRequest, device_reply, device_request};
 
 use super::Producer;
-use crate::metadata::send_targets::{REPEATS_ONLY, TAKE_BACK};
 use crate::policy::admission::Admitted;
-use crate::request::{CallContext, GroupRequest, GroupResponse, Refused, Stored};
+use crate::request::{CallContext, GroupRequest, GroupResponse, Purpose, Question, Refused, Stored};
 
 impl Producer {
     /// [`Self::send_to`] for messages of which one is marked.
@@ -22,7 +21,7 @@ impl Producer {
         group: &GroupName,
         topic: &TopicName,
         messages: &Arc<Vec<Message>>,
-        generation: u32,
+        purpose: Purpose,
     ) -> Result<Option<Vec<Stored>>, Refused> {
         let (home, is_joined) = (self.router.home_group(context).await?, admitted.len() > 1);
         // An unmarked message keeps the queue that was chosen for it.
@@ -33,15 +32,16 @@ impl Producer {
         let is_elsewhere = home != *group && (is_joined || messages.iter().all(may_move));
         let queues = if is_elsewhere { self.retaining_queues(context, &home, topic).await? } else { 0 };
         if queues == 0 {
-            return self.store_in(context, admitted, group, topic, messages, generation).await;
+            return self.store_in(context, admitted, group, topic, messages, purpose).await;
         }
         if is_joined {
             return Ok(None);
         }
         let context = &CallContext { condition: None, ..context.clone() };
         // The first attempt may be from before the topic was bound.
-        if let Some(stored) =
-            self.first_attempt(context, &[(group.clone(), REPEATS_ONLY)], Arc::clone(messages)).await?
+        if let Some(stored) = self
+            .first_attempt(context, &[(group.clone(), Question::RepeatsOnly)], Arc::clone(messages))
+            .await?
         {
             return Ok(Some(stored));
         }
@@ -50,12 +50,12 @@ impl Producer {
             ..of.clone()
         };
         let moved = Arc::new(messages.iter().map(in_home).collect());
-        let mut stored = self.store_in(context, admitted, &home, topic, &moved, 0).await?;
+        let mut stored = self.store_in(context, admitted, &home, topic, &moved, Purpose::STORE).await?;
         if stored.is_none() {
             // The caller may have had the home hand it over.
-            let take_back = [(home.clone(), self.known_question(&home, TAKE_BACK))];
+            let take_back = [(home.clone(), self.known_question(&home, Question::TakeBack))];
             self.first_attempt(context, &take_back, Arc::clone(&moved)).await?;
-            stored = self.store_in(context, admitted, &home, topic, &moved, 0).await?;
+            stored = self.store_in(context, admitted, &home, topic, &moved, Purpose::STORE).await?;
         }
         // The caller would look for the address in its own broker group.
         stored.iter_mut().flatten().for_each(|stored| stored.physical = None);

@@ -10,12 +10,13 @@ use ledgermq_common::message::{Message, MessageType};
 use ledgermq_common::{GroupName, TopicName, features};
 
 use super::Producer;
-use crate::metadata::send_targets::{Carriers, is_question};
+use crate::metadata::send_targets::Carriers;
 use crate::policy::admission::Admitted;
 use crate::produce::record_batches::packing;
 use crate::request::validate::{self, Invalid};
 use crate::request::{
-    CallContext, CallFailed, Code, GroupRequest, GroupResponse, Refused, SendRequest, Stored, is_tombstone,
+    CallContext, CallFailed, Code, GroupRequest, GroupResponse, Purpose, Refused, SendRequest, Stored,
+    is_tombstone,
 };
 
 impl Producer {
@@ -121,11 +122,11 @@ impl Producer {
         messages: &Arc<Vec<Message>>,
         generation: u32,
     ) -> Result<Option<Vec<Stored>>, Refused> {
-        if !is_question(generation) && messages.iter().any(|message| is_marked_retained(&message.properties))
-        {
-            return Box::pin(self.send_retained(context, admitted, group, topic, messages, generation)).await;
+        let purpose = Purpose::Store { generation };
+        if messages.iter().any(|message| is_marked_retained(&message.properties)) {
+            return Box::pin(self.send_retained(context, admitted, group, topic, messages, purpose)).await;
         }
-        self.store_in(context, admitted, group, topic, messages, generation).await
+        self.store_in(context, admitted, group, topic, messages, purpose).await
     }
 
     pub(super) async fn store_in(
@@ -135,15 +136,14 @@ impl Producer {
         group: &GroupName,
         topic: &TopicName,
         messages: &Arc<Vec<Message>>,
-        generation: u32,
+        purpose: Purpose,
     ) -> Result<Option<Vec<Stored>>, Refused> {
         self.check_storable(context, group, messages).await?;
-        if !is_question(generation) && messages.iter().any(is_tombstone) {
+        if !purpose.is_question() && messages.iter().any(is_tombstone) {
             Box::pin(self.copy_tombstones(context, group, messages)).await?;
         }
         let is_joined = admitted.len() > 1;
-        let send =
-            SendRequest { topic: topic.clone(), messages: Arc::clone(messages), generation, is_joined };
+        let send = SendRequest { topic: topic.clone(), messages: Arc::clone(messages), purpose, is_joined };
         if let [admitted] = admitted
             && messages.len() >= packing::MESSAGES_MIN
             && let Some(stored) = Box::pin(self.forward_packed(context, admitted, group, &send)).await?

@@ -17,13 +17,12 @@ use ledgermq_common::names::excerpt;
 use ledgermq_records::record_key;
 
 use super::Producer;
-use crate::metadata::send_targets::REPEATS_ONLY;
 use crate::policy::users::Intent;
 use crate::produce::keys::check_key;
 use crate::request::records::RecordRequest;
 use crate::request::{
-    CallContext, Code, GroupRequest, GroupResponse, Refused, SendRequest, is_tombstone, topic_not_found,
-    wrong_response,
+    CallContext, Code, GroupRequest, GroupResponse, Purpose, Question, Refused, SendRequest, is_tombstone,
+    topic_not_found, wrong_response,
 };
 
 /// Keys of one request that are looked up at the same time.
@@ -52,7 +51,7 @@ impl Producer {
             }
             for (group, copies) in copies {
                 for copies in copies.chunks(COPIES_MAX) {
-                    if !self.is_stored_by_send(context, &group, copies, 0).await? {
+                    if !self.is_stored_by_send(context, &group, copies, Purpose::STORE).await? {
                         return Err(wrong_response(&group));
                     }
                 }
@@ -157,7 +156,14 @@ impl Producer {
         }
         // These values were written after the first attempt.
         if !copies.is_empty()
-            && self.is_stored_by_send(context, group, std::slice::from_ref(tombstone), REPEATS_ONLY).await?
+            && self
+                .is_stored_by_send(
+                    context,
+                    group,
+                    std::slice::from_ref(tombstone),
+                    Purpose::Ask(Question::RepeatsOnly),
+                )
+                .await?
         {
             copies.clear();
         }
@@ -170,10 +176,10 @@ impl Producer {
         context: &CallContext,
         group: &GroupName,
         messages: &[Message],
-        generation: u32,
+        purpose: Purpose,
     ) -> Result<bool, Refused> {
         let (topic, messages) = (messages[0].topic.clone(), Arc::new(messages.to_vec()));
-        let send = GroupRequest::Send(SendRequest { topic, messages, generation, is_joined: false });
+        let send = GroupRequest::Send(SendRequest { topic, messages, purpose, is_joined: false });
         match self.router.call(group, context, &send).await? {
             GroupResponse::Stored(_) => Ok(true),
             GroupResponse::Moved => Ok(false),

@@ -8,7 +8,6 @@ use std::time::Duration;
 use ledgermq_common::quota::Throttled;
 
 use super::wire::released;
-pub use super::wire::released::DISK_FULL;
 
 macro_rules! codes {
     ($($number:literal $code:ident $name:literal,)*) => {
@@ -96,10 +95,7 @@ pub struct Refused {
 
 impl Refused {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        let message = message.into();
-        // The executor still reports a full disk through this constructor.
-        let disk_full = code == Code::TooManyRequests && released::read_disk_full(&message);
-        Self { code, message, throttled: None, disk_full }
+        Self { code, message: message.into(), throttled: None, disk_full: false }
     }
 
     /// `advice` says how much space is missing, and what to do.

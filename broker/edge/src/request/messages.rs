@@ -28,8 +28,7 @@ pub struct SendRequest {
     pub topic: TopicName,
     /// Shared with whoever sends: what is asked again is not copied.
     pub messages: Arc<Vec<Message>>,
-    /// By which generation of queues the messages were placed; 0 for a topic without order.
-    pub generation: u32,
+    pub purpose: Purpose,
     /// The messages are single sends that a front has joined, and that it retries one by one if this is rejected.
     pub is_joined: bool,
 }
@@ -46,8 +45,42 @@ pub struct StoreBatch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchTopic {
     pub name: TopicName,
-    /// By which generation of queues its messages were placed; 0 for a topic without order.
-    pub generation: u32,
+    pub purpose: Purpose,
+}
+
+/// What the leader is to do with the messages of a send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// `generation` is that of the queues by which they were placed; 0 for a topic without order.
+    Store { generation: u32 },
+    /// The leader answers a repeat, and stores nothing else.
+    Ask(Question),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Question {
+    RepeatsOnly,
+    /// From then on the broker group stores no attempt of the send.
+    HandOver,
+    /// Ends a handover.
+    TakeBack,
+}
+
+impl Purpose {
+    /// For messages that no generation has placed.
+    pub const STORE: Self = Self::Store { generation: 0 };
+
+    pub const fn is_question(self) -> bool {
+        matches!(self, Self::Ask(_))
+    }
+
+    /// `None` for a question.
+    pub const fn generation(self) -> Option<u32> {
+        match self {
+            Self::Store { generation } => Some(generation),
+            Self::Ask(_) => None,
+        }
+    }
 }
 
 /// What became of a message that was sent. Where another node passed the send on and its producer has chosen no

@@ -11,7 +11,7 @@
 //! TOO_MANY_REQUESTS: RocketMQ's clients wait before they try again after this code alone. Nothing is held
 //! here: how long a disk stays full, nobody knows.
 
-use ledgermq_edge::request::{Code, DISK_FULL, Refused};
+use ledgermq_edge::request::Refused;
 
 use super::Kernel;
 
@@ -47,20 +47,17 @@ impl Kernel {
         if room_bytes >= min_bytes / part {
             return Ok(());
         }
-        Err(Refused::new(
-            Code::TooManyRequests,
-            shortage(self.name.as_str(), room_bytes, min_bytes, part, what),
-        ))
+        Err(Refused::disk_full(self.name.as_str(), &shortage(room_bytes, min_bytes, part, what)))
     }
 }
 
-fn shortage(group: &str, room_bytes: u64, min_bytes: u64, part: u64, what: &str) -> String {
+fn shortage(room_bytes: u64, min_bytes: u64, part: u64, what: &str) -> String {
     let limit = match part {
         1 => "storage.log_room_min_bytes".to_owned(),
         part => format!("storage.log_room_min_bytes / {part}"),
     };
     format!(
-        "the disks of broker group {group} {DISK_FULL}: its log has room for {room_bytes} bytes, and {what} are \
+        "its log has room for {room_bytes} bytes, and {what} are \
          taken from {} on ({limit}); free space on the disks, or keep messages for a shorter time \
          (ledgermq admin topic set TOPIC --retention 1h)",
         min_bytes / part
@@ -73,12 +70,12 @@ mod tests {
 
     #[test]
     fn who_is_refused_reads_the_numbers_and_the_key_to_change() {
-        let said = shortage("group-1", 5, 6400, 1, "messages");
+        let said = shortage(5, 6400, 1, "messages");
         assert!(
             said.contains("room for 5 bytes") && said.contains("from 6400 on (storage.log_room_min_bytes)"),
             "{said}"
         );
-        let said = shortage("group-1", 5, 6400, 8, "offsets");
+        let said = shortage(5, 6400, 8, "offsets");
         assert!(said.contains("offsets are taken from 800 on (storage.log_room_min_bytes / 8)"), "{said}");
     }
 }

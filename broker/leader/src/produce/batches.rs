@@ -101,7 +101,9 @@ pub(super) async fn send_packed(
     if let Some(at) = producers.kernel.state.batch_stored_before(topic.id, identity) {
         return Ok(stored(appended(&producers.kernel, topic, at, first.queue.is_some())));
     }
-    let is_packed = takes_packed(&producers.kernel, topic, first.message_type, &first.id, send.generation);
+    let is_packed = send.purpose.generation().is_some_and(|generation| {
+        takes_packed(&producers.kernel, topic, first.message_type, &first.id, generation)
+    });
     let Some(batch) = is_packed.then(|| packing::pack(send, identity, producers.kernel.now())).flatten()
     else {
         return Ok(None);

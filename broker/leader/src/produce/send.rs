@@ -45,12 +45,11 @@ use ledgermq_common::headers::NULL_BODY_PROPERTY;
 use ledgermq_common::message::{BodyEncoding, Message};
 use ledgermq_common::names::excerpt;
 use ledgermq_common::{QueueId, TopicName, features};
-use ledgermq_edge::metadata::send_targets::is_question;
 use ledgermq_edge::policy::quotas::Admission;
 use ledgermq_edge::produce::record_batches::packing;
 use ledgermq_edge::request::{
-    CallContext, Code, GroupResponse, Refused, SendRequest, StoreBatch, Stored, StoredAs, topic_not_found,
-    validate,
+    CallContext, Code, GroupResponse, Purpose, Refused, SendRequest, StoreBatch, Stored, StoredAs,
+    topic_not_found, validate,
 };
 use ledgermq_state::{
     Answer, BatchPartlyStored, BatchTopic, Command, Generation, MessageType, NewHalf, Record, Refusal,
@@ -74,6 +73,8 @@ struct Target {
     topic: TopicView,
     /// By which its messages were placed.
     generation: Generation,
+    /// Its messages are only looked for, so `generation` means nothing.
+    is_question: bool,
     /// The next one in turn.
     queue: QueueId,
 }
@@ -111,7 +112,7 @@ pub(crate) async fn send(
     let with_tombstones = tombstones_of(&send.messages, |_| topic.config.is_compacted());
     let with_tombstones = with_tombstones.map(|messages| SendRequest { messages, ..send.clone() });
     let send = with_tombstones.as_ref().unwrap_or(send);
-    if is_question(send.generation) {
+    if send.purpose.is_question() {
         Box::pin(handover::before_send(producers, &topic, send)).await?;
     }
     if send.messages.len() >= packing::MESSAGES_MIN
@@ -127,9 +128,10 @@ pub(crate) async fn send(
     let placement_in_force = topic
         .placement
         .as_ref()
-        .filter(|_| !is_question(send.generation) && send.messages.iter().all(has_chosen_queue));
-    let generation = placement_in_force.map_or(send.generation, |placement| placement.generation.get());
-    let target = Target::new(producers, topic, generation);
+        .filter(|_| !send.purpose.is_question() && send.messages.iter().all(has_chosen_queue));
+    let purpose =
+        placement_in_force.map_or(send.purpose, |of| Purpose::Store { generation: of.generation.get() });
+    let target = Target::new(producers, topic, purpose);
     let sent: Vec<Sent<'_>> = send.messages.iter().map(|message| Sent { message, target: &target }).collect();
     check_topic(&send.topic, &target.topic, &sent)?;
     // Of other types the window does not say enough for an answer.
@@ -139,7 +141,7 @@ pub(crate) async fn send(
         return Box::pin(confirmed(&producers.kernel, &sent, answer)).await;
     }
     // Apply gives a delayed or half message that it remembers its first answer.
-    if is_question(send.generation) && !sent.iter().all(|sent| sent.is_remembered(&producers.kernel)) {
+    if send.purpose.is_question() && !sent.iter().all(|sent| sent.is_remembered(&producers.kernel)) {
         return Ok(GroupResponse::Moved);
     }
     let entry = Entry::of_topic(producers, &target, &sent, send.is_joined)?;
@@ -219,7 +221,7 @@ pub(crate) async fn store_batch(
         if has_other_epoch(context, &topic) {
             return Ok(GroupResponse::Moved);
         }
-        targets.insert(&of.name, Target::new(producers, topic, of.generation));
+        targets.insert(&of.name, Target::new(producers, topic, of.purpose));
     }
     let is_compacted = |name: &TopicName| targets.get(name).is_some_and(|of| of.topic.config.is_compacted());
     let with_tombstones = tombstones_of(&batch.messages, is_compacted);
@@ -233,8 +235,8 @@ pub(crate) async fn store_batch(
         sent.push(Sent { message, target });
         check_topic(&message.topic, &target.topic, &sent[sent.len() - 1..])?;
     }
-    if let Some(asked) = batch.topics.first().filter(|of| is_question(of.generation)) {
-        handover::before_batch(&producers.kernel, asked.generation, &sent).await?;
+    if let Some(asked) = batch.topics.first().filter(|of| of.purpose.is_question()) {
+        handover::before_batch(&producers.kernel, asked.purpose, &sent).await?;
     }
     if let Some(answer) = answered_before(&producers.kernel, &sent, true)? {
         return Box::pin(confirmed(&producers.kernel, &sent, answer)).await;
@@ -248,8 +250,9 @@ pub(crate) async fn store_batch(
 }
 
 impl Target {
-    fn new(producers: &Producers, topic: TopicView, generation: u32) -> Self {
-        Self { queue: producers.next_queue(&topic), topic, generation: Generation(generation) }
+    fn new(producers: &Producers, topic: TopicView, purpose: Purpose) -> Self {
+        let generation = Generation(purpose.generation().unwrap_or(0));
+        Self { queue: producers.next_queue(&topic), topic, generation, is_question: purpose.is_question() }
     }
 
     /// Whether its messages were placed by a generation that is not served now, as far as this replica has
@@ -259,8 +262,7 @@ impl Target {
             None => self.generation == Generation(0),
             Some(placement) => placement.generation == self.generation && !placement.is_closed,
         };
-        is_question(self.generation.get())
-            || (self.topic.settings.message_type == MessageType::Fifo && !serves)
+        self.is_question || (self.topic.settings.message_type == MessageType::Fifo && !serves)
     }
 }
 
@@ -465,7 +467,7 @@ fn stored_type(topic: &TopicView, sent: &[Sent<'_>]) -> MessageType {
 
 fn check_topic(name: &TopicName, topic: &TopicView, sent: &[Sent<'_>]) -> Result<(), Refused> {
     validate::message_type_fits(name, stored_type(topic, sent), sent.iter().map(|sent| sent.message))?;
-    let mut to_store = sent.iter().filter(|sent| !is_question(sent.target.generation.get()));
+    let mut to_store = sent.iter().filter(|sent| !sent.target.is_question);
     let is_compacted = topic.config.is_compacted();
     to_store.try_for_each(|sent| {
         if is_compacted {
@@ -498,7 +500,7 @@ fn answered_before(
     sent: &[Sent<'_>],
     is_batch: bool,
 ) -> Result<Option<GroupResponse>, Refused> {
-    let is_question = sent.iter().all(|sent| is_question(sent.target.generation.get()));
+    let is_question = sent.iter().all(|sent| sent.target.is_question);
     let full = kernel.check_room_for_messages().err().filter(|_| !is_question);
     if full.is_none() && !sent.iter().any(Sent::is_moved) {
         return Ok(None);
@@ -517,9 +519,7 @@ async fn confirmed(
     sent: &[Sent<'_>],
     answer: GroupResponse,
 ) -> Result<GroupResponse, Ended> {
-    if matches!(answer, GroupResponse::Stored(_))
-        && !sent.iter().all(|sent| is_question(sent.target.generation.get()))
-    {
+    if matches!(answer, GroupResponse::Stored(_)) && !sent.iter().all(|sent| sent.target.is_question) {
         leadership::barrier(kernel).await?;
     }
     Ok(answer)

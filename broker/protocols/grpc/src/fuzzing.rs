@@ -8,9 +8,9 @@ use ledgermq_common::NameRules;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::MessageType;
 use ledgermq_edge::produce::record_batches::packing;
-use ledgermq_edge::request::SendRequest;
 use ledgermq_edge::request::validate::{ack_entries, attempt_id, deliver_at_ms, message_id, receipt_handle};
 use ledgermq_edge::request::wire::protobuf::read_sent;
+use ledgermq_edge::request::{Purpose, SendRequest};
 use ledgermq_proto::framing::Deframer;
 use ledgermq_proto::{messaging, rocketmq};
 use prost::Message as _;
@@ -109,7 +109,12 @@ pub(crate) fn transcodes_exactly(encoded: &[u8]) -> bool {
     let topic = validate::messages(NameRules::RocketMqOrKafka, &request.messages, NOW_MS)
         .expect("a transcoded request is valid");
     let messages = request.messages.into_iter().map(|message| read_sent(message, topic.clone(), peer));
-    let send = SendRequest { messages: Arc::new(messages.collect()), topic, generation: 0, is_joined: false };
+    let send = SendRequest {
+        messages: Arc::new(messages.collect()),
+        topic,
+        purpose: Purpose::STORE,
+        is_joined: false,
+    };
     assert!(packing::is_candidate(&send) && send.messages.iter().map(|message| &message.id).eq(ids));
     assert_eq!(packing::pack(&send, packing::identity(&send.messages), now), Some(batch));
     true

@@ -3,7 +3,7 @@
 //! messages use their attempts up.
 
 use ledgermq_common::message::Message;
-use ledgermq_edge::request::{BatchTopic, Refused, StoreBatch};
+use ledgermq_edge::request::{BatchTopic, Purpose, Refused, StoreBatch};
 use ledgermq_state::BatchPartlyStored;
 use rand::seq::IndexedRandom as _;
 
@@ -201,7 +201,8 @@ impl Client {
     /// Repeats until it is answered. `None`: it was refused, because a part of it was stored before.
     async fn send_batch(&mut self, items: &[Item], may_be_partly_known: bool) -> Option<Vec<Place>> {
         let books = Book::BATCHED.into_iter().filter(|book| items.iter().any(|item| item.book == *book));
-        let topics = books.map(|book| BatchTopic { name: topic_named(book.topic()), generation: 0 });
+        let topics =
+            books.map(|book| BatchTopic { name: topic_named(book.topic()), purpose: Purpose::STORE });
         // The leader chooses the queues.
         let messages = items.iter().map(message_of).collect();
         let batch = StoreBatch { topics: topics.collect(), messages: Arc::new(messages) };

@@ -5,7 +5,7 @@
 use rand::seq::IndexedRandom as _;
 
 use ledgermq_common::message::{Message, MessageProperties, MessageType};
-use ledgermq_edge::request::{BatchTopic, CreateTopic, SendRequest, StoreBatch, StoredAs};
+use ledgermq_edge::request::{BatchTopic, CreateTopic, Purpose, SendRequest, StoreBatch, StoredAs};
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::{GroupOperationResult, GroupQueues, GrowTopic};
@@ -191,13 +191,16 @@ impl Client {
                 },
                 ..Message::new(topic_named(ORDERED_TOPIC), id.clone(), Bytes::new())
             };
-            let (name, messages, generation) =
-                (message.topic.clone(), Arc::new(vec![message]), placer.generation);
+            let (name, messages, purpose) = (
+                message.topic.clone(),
+                Arc::new(vec![message]),
+                Purpose::Store { generation: placer.generation },
+            );
             // The answer to a batch has the queue as well.
             let request = if step.1.is_multiple_of(2) {
-                GroupRequest::Send(SendRequest { topic: name, messages, generation, is_joined: false })
+                GroupRequest::Send(SendRequest { topic: name, messages, purpose, is_joined: false })
             } else {
-                let topics = vec![BatchTopic { name, generation }];
+                let topics = vec![BatchTopic { name, purpose }];
                 GroupRequest::StoreBatch(StoreBatch { topics, messages })
             };
             match self.ask_leader(&request).await {

@@ -4,8 +4,8 @@ use ledgermq_common::message::Message;
 use ledgermq_common::{ConsumerGroupName, PhysicalOffset, TopicName};
 use ledgermq_edge::request::wire::frame;
 use ledgermq_edge::request::{
-    self as edge, BatchTopic, CallContext, CreateTopic, OffsetQuery, OffsetRequest, SendRequest, StoreBatch,
-    Stored,
+    self as edge, BatchTopic, CallContext, CreateTopic, OffsetQuery, OffsetRequest, Purpose, SendRequest,
+    StoreBatch, Stored,
 };
 use ledgermq_proto::admin::GroupOperation;
 use ledgermq_proto::admin::group_operation::Operation;
@@ -60,7 +60,7 @@ impl Client {
         let is_batch = message.id.bytes().last().is_some_and(|byte| byte % 3 == 0);
         loop {
             let answer = if is_batch {
-                let topics = vec![BatchTopic { name: message.topic.clone(), generation: 0 }];
+                let topics = vec![BatchTopic { name: message.topic.clone(), purpose: Purpose::STORE }];
                 let messages = Arc::new(vec![message.clone()]);
                 self.ask_leader(&GroupRequest::StoreBatch(StoreBatch { topics, messages })).await
             } else {
@@ -91,8 +91,13 @@ impl Client {
         let queue = message.queue.unwrap_or_else(|| QueueId(self.random.random_range(0..self.queues)));
         let message = Message { queue: Some(queue), ..message.clone() };
         let (topic, messages) = (message.topic.clone(), Arc::new(vec![message]));
-        self.ask_leader(&GroupRequest::Send(SendRequest { topic, messages, generation: 0, is_joined: false }))
-            .await
+        self.ask_leader(&GroupRequest::Send(SendRequest {
+            topic,
+            messages,
+            purpose: Purpose::STORE,
+            is_joined: false,
+        }))
+        .await
     }
 
     /// Where a queue ends, from the node it is connected to.

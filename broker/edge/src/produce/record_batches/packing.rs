@@ -8,7 +8,6 @@ use ledgermq_common::message::{BodyEncoding, Message, MessageProperties, Message
 use ledgermq_common::{GroupName, TopicName, features};
 
 use super::packer::{Identity, Packer, PlainMessage};
-use crate::metadata::send_targets::is_question;
 use crate::policy::admission::Admitted;
 use crate::produce::Producer;
 use crate::request::records::{Appended, NewBatch};
@@ -57,14 +56,15 @@ pub fn identity(messages: &[Message]) -> u128 {
     identity.finish()
 }
 
-/// Packs a [candidate](is_candidate). Returns `None` if one of its messages would not come back exactly.
+/// Packs a [candidate](is_candidate). Returns `None` for a question, or if one of its messages would not come back
+/// exactly.
 pub fn pack(send: &SendRequest, identity: u128, now: UnixMillis) -> Option<NewBatch> {
     let (messages, first) = (send.messages.as_slice(), send.messages.first()?);
     let mut packer = Packer::with_capacity(body_bytes(messages) + messages.len() * RECORD_OVERHEAD_BYTES);
     let mut plain = PlainMessage::default();
     messages.iter().try_for_each(|message| packer.push_unhashed(plain.fill(message, now)))?;
     let batch = packer.finish(send.topic.clone(), first.queue, first.properties.born_host.clone())?;
-    Some(NewBatch { generation: send.generation, identity, ..batch })
+    Some(NewBatch { generation: send.purpose.generation()?, identity, ..batch })
 }
 
 impl Producer {
@@ -78,7 +78,7 @@ impl Producer {
     ) -> Result<Option<Vec<Stored>>, Refused> {
         let leader = self.router.leaders().get(group).leader;
         let is_packed = leader.is_some_and(|leader| !self.router.caller().is_this_node(leader))
-            && !is_question(send.generation)
+            && !send.purpose.is_question()
             && is_candidate(send)
             && self.takes_packed(context, group, &send.topic, send.messages[0].message_type).await;
         let packed = is_packed.then(|| pack(send, identity(&send.messages), self.router.now()));

@@ -39,7 +39,7 @@ mod tests {
     use ledgermq_common::{QueueId, QueueOffset, TopicName};
 
     use super::*;
-    use crate::request::{SendRequest, Stored, StoredAs};
+    use crate::request::{Purpose, SendRequest, Stored, StoredAs};
 
     #[tokio::test(start_paused = true)]
     async fn a_request_and_its_answer_arrive_as_they_were_sent_and_other_bytes_do_not() {
@@ -49,7 +49,7 @@ mod tests {
         let send = GroupRequest::Send(SendRequest {
             topic,
             messages: Arc::new(vec![message]),
-            generation: 0,
+            purpose: Purpose::STORE,
             is_joined: true,
         });
         let context = CallContext::internal(Duration::from_secs(1));

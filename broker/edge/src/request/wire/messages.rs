@@ -20,7 +20,7 @@ use ledgermq_proto::peer::{
     SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
 };
 
-use super::released::{read_refused, write_refused};
+use super::released::{read_purpose, read_refused, write_purpose, write_refused};
 use super::{consumer_group, topic};
 use crate::request::wire::protobuf::{self, duration, ok, read_duration_ms, read_sent, resource, write_sent};
 use crate::request::{
@@ -50,7 +50,12 @@ pub(super) fn read_send(
     let topic = topic(request.messages.first().map_or("", name_of))?;
     let read = |message| read_placed(message, topic.clone(), are_queues_chosen, peer);
     let messages = request.messages.into_iter().map(read);
-    Ok(SendRequest { messages: Arc::new(messages.collect()), topic, generation, is_joined: false })
+    Ok(SendRequest {
+        messages: Arc::new(messages.collect()),
+        topic,
+        purpose: read_purpose(generation),
+        is_joined: false,
+    })
 }
 
 fn name_of(message: &rmq::Message) -> &str {
@@ -131,7 +136,7 @@ pub(super) fn read_place(place: StoredPlace) -> Stored {
 pub(super) fn write_batch(batch: &StoreBatch) -> pb::StoreBatch {
     let topics = batch.topics.iter().map(|topic| pb::store_batch::Topic {
         name: topic.name.as_str().to_owned(),
-        generation: topic.generation,
+        generation: write_purpose(topic.purpose),
     });
     let has_chosen = are_queues_chosen(&batch.messages);
     let messages = batch.messages.iter().map(|message| {
@@ -153,7 +158,7 @@ pub(super) fn read_batch(
 ) -> Result<StoreBatch, Refused> {
     let topics = batch.topics.into_iter();
     let topics: Vec<BatchTopic> = topics
-        .map(|of| Ok(BatchTopic { name: topic(&of.name)?, generation: of.generation }))
+        .map(|of| Ok(BatchTopic { name: topic(&of.name)?, purpose: read_purpose(of.generation) }))
         .collect::<Result<_, Refused>>()?;
     let read = |message: rmq::Message| {
         let of = topics.iter().find(|topic| topic.name.as_str() == name_of(&message));

@@ -64,7 +64,7 @@ pub(crate) fn write_request(
         }),
         request: Some(write_content(request, now)),
         generation: match request {
-            GroupRequest::Send(send) => send.generation,
+            GroupRequest::Send(send) => released::write_purpose(send.purpose),
             _ => 0,
         },
         are_queues_chosen: match request {

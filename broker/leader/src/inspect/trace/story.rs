@@ -15,14 +15,19 @@
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{LogIndex, PhysicalOffset, QueueId, QueueOffset};
+use ledgermq_edge::request::trace::{
+    DeadLetterCause, Expiry, LeaseChange, RecordKind, TraceEvent, TracedRecord,
+};
+use ledgermq_edge::request::transactions;
+use ledgermq_edge::request::wire::released;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::trace_state::{Held, Phase};
 use ledgermq_raft_store::AppliedEntry;
 use ledgermq_state::command::{AppendAudit, AppendInOrder, WithRecords};
 use ledgermq_state::{
-    AppendBatches, BrokerState, CarryRecords, Command, ConsumerGroupId, DeadLetter, Decision, DecisionSource,
-    DeliveryEpoch, ExpireMessages, ExpiryCause, LeaseInOrder, LeaseMessages, Owed, RelocateQueue,
-    StoredMessage, TopicId, TopicView,
+    AppendBatches, BrokerState, CarryRecords, Command, ConsumerGroupId, DeadLetter, DeadLetterReason,
+    Decision, DecisionSource, DeliveryEpoch, ExpireMessages, ExpiryCause, LeaseInOrder, LeaseMessages, Owed,
+    RelocateQueue, StoredMessage, TopicId, TopicView,
 };
 
 pub(super) struct Story {
@@ -48,23 +53,21 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    fn row(&mut self, what: &str, detail: String) -> &mut wire::TraceRow {
+    fn row(&mut self, event: TraceEvent<'_>) -> &mut wire::TraceRow {
         self.rows.push(wire::TraceRow {
             log_index: self.entry.id.index.get(),
             term: self.entry.id.term.get(),
             log_time_ms: self.log_time.get(),
             physical_offset: self.entry.payload_at.get(),
-            what: what.to_owned(),
-            detail,
-            ..wire::TraceRow::default()
+            ..released::write_event(event)
         });
         self.rows.last_mut().expect("a row was pushed")
     }
 
-    fn of_group(&mut self, group: ConsumerGroupId, what: &str, detail: String) -> &mut wire::TraceRow {
+    fn of_group(&mut self, group: ConsumerGroupId, event: TraceEvent<'_>) -> &mut wire::TraceRow {
         let known = self.state.consumer_group_by_id(group);
         let name = known.map_or_else(|| format!("deleted group {group}"), |view| view.name);
-        let row = self.row(what, detail);
+        let row = self.row(event);
         row.consumer_group = name;
         row
     }
@@ -107,39 +110,39 @@ impl Story {
                 append
                     .messages
                     .iter()
-                    .for_each(|m| self.stored(page, "stored", m.record_at, &m.id, &m.record));
+                    .for_each(|m| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::AppendInOrder(AppendInOrder { append, .. })
             | Command::AppendAudit(AppendAudit { append, .. })
                 if append.topic == self.topic =>
             {
                 let messages = append.messages.iter();
-                messages.for_each(|m| self.stored(page, "stored", m.record_at, &m.id, &m.record));
+                messages.for_each(|m| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::StoreBatch(batch) => {
                 let messages = batch.messages.iter().filter(|(topic, _)| *topic == self.topic);
-                messages.for_each(|(_, m)| self.stored(page, "stored", m.record_at, &m.id, &m.record));
+                messages.for_each(|(_, m)| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::ConnectDevice(WithRecords { records, .. })
             | Command::PublishFromDevice(WithRecords { records, .. })
             | Command::PublishWills(WithRecords { records, .. }) => {
                 let messages = records.iter().filter(|(topic, _)| *topic == self.topic);
-                messages.for_each(|(_, m)| self.stored(page, "stored", m.record_at, &m.id, &m.record));
+                messages.for_each(|(_, m)| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::AppendLite(append) if append.topic == self.topic => {
                 append
                     .messages
                     .iter()
-                    .for_each(|m| self.stored(page, "stored", m.record_at, &m.id, &m.record));
+                    .for_each(|m| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::AppendHalves(append) if append.topic == self.topic => {
                 let messages = append.halves.iter().map(|half| &half.message);
-                messages.for_each(|m| self.stored(page, "half stored", m.record_at, &m.id, &m.record));
+                messages.for_each(|m| self.stored(page, RecordKind::Half, m.record_at, &m.id, &m.record));
             }
             Command::AppendDelayed(append) if append.topic == self.topic => {
                 for (deliver_at, message) in &append.messages {
-                    let what = if *deliver_at > log_time { "delayed" } else { "stored" };
-                    self.stored(page, what, message.record_at, &message.id, &message.record);
+                    let kind = if *deliver_at > log_time { RecordKind::Delayed } else { self.visible() };
+                    self.stored(page, kind, message.record_at, &message.id, &message.record);
                 }
             }
             Command::AppendBatches(append) => self.stored_in_batch(page, append),
@@ -147,47 +150,43 @@ impl Story {
             Command::CarryRecords(carry) => self.carried(page, carry),
             Command::EndTransaction(end) if end.transaction.get() == self.known.identity => {
                 let by = match end.source {
-                    DecisionSource::Producer => "its producer",
-                    DecisionSource::Check => "its producer, when asked",
-                    DecisionSource::Administrator => "an administrator",
+                    DecisionSource::Producer => transactions::DecisionSource::Producer,
+                    DecisionSource::Check => transactions::DecisionSource::Check,
+                    DecisionSource::Administrator => transactions::DecisionSource::Administrator,
                 };
-                let what = match end.decision {
-                    Decision::Commit => "committed",
-                    Decision::Rollback => "rolled back",
+                let decision = match end.decision {
+                    Decision::Commit => transactions::Decision::Commit,
+                    Decision::Rollback => transactions::Decision::Rollback,
                 };
                 if std::mem::replace(&mut self.known.is_decided, true) {
-                    page.row("decided again", format!("{what} by {by}: the first decision stands"));
+                    page.row(TraceEvent::DuplicateDecision { decision, by });
                 } else {
-                    page.row(what, format!("by {by}"));
+                    page.row(TraceEvent::Decided { decision, by });
                 }
             }
             Command::CountTransactionChecks(count) => {
                 for check in count.checks.iter().filter(|check| self.is_named(check.transaction)) {
-                    page.row(
-                        "checked",
-                        format!("a producer was asked for the outcome, time {}", check.number),
-                    );
+                    page.row(TraceEvent::Checked { number: check.number });
                 }
             }
             Command::ParkTransactions(park) => {
                 for check in park.transactions.iter().filter(|check| self.is_named(check.transaction)) {
-                    let detail = format!("after {} checks: an administrator decides", check.number);
-                    page.row("parked", detail);
+                    page.row(TraceEvent::Parked { checks: check.number });
                 }
             }
             Command::PublishRolledBack(of) if self.is_named(of.transaction) => {
-                page.row("publish requested", "by an operator, to resolve a conflict".to_owned());
+                page.row(TraceEvent::PublishRequested);
             }
             Command::ResumeTransactionChecks(of) if self.is_named(of.transaction) => {
-                page.row("checks resumed", "by an operator".to_owned());
+                page.row(TraceEvent::ChecksResumed);
             }
             Command::FireTimers(fire) => self.fired(page, fire.through),
             Command::RecallTimer(recall) if self.is_timer(recall.deliver_at, recall.physical) => {
                 if self.known.is_decided {
-                    page.row("recall asked for", "it had fired or was recalled".to_owned());
+                    page.row(TraceEvent::RecallTooLate);
                 } else {
                     self.known.is_decided = true;
-                    page.row("recalled", "by its producer, before it fired".to_owned());
+                    page.row(TraceEvent::Recalled);
                 }
             }
             Command::ExpireMessages(expire) => self.expired(page, expire),
@@ -216,7 +215,7 @@ impl Story {
             {
                 let suspended = matches!(command, Command::SuspendDelivery(_));
                 let until = page.log_time.saturating_add_ms(change.invisible_ms);
-                let what = if suspended { "suspended" } else { "invisible duration changed" };
+                let what = if suspended { LeaseChange::Suspension } else { LeaseChange::InvisibleDuration };
                 self.moved(page, change.consumer_group, change.epoch, what, |held| {
                     held.until_ms = until.get();
                     held.suspended = suspended;
@@ -231,7 +230,7 @@ impl Story {
                         continue;
                     }
                     let until = page.log_time.saturating_add_ms(lease.invisible_ms).get();
-                    self.moved(page, lease.consumer_group, lease.epoch, "renewed", |held| {
+                    self.moved(page, lease.consumer_group, lease.epoch, LeaseChange::Renewal, |held| {
                         held.until_ms = held.until_ms.max(until);
                     });
                 }
@@ -243,8 +242,8 @@ impl Story {
                 if held.phase() == Phase::Leased && held.client == release.client.get() {
                     held.until_ms = held.until_ms.min(soon);
                     let until = held.until_ms;
-                    let detail = format!("its client ended; invisible until {until}");
-                    page.of_group(release.consumer_group, "released", detail).until_ms = Some(until);
+                    page.of_group(release.consumer_group, TraceEvent::Released { until_ms: until })
+                        .until_ms = Some(until);
                 }
             }
             Command::DeadLetter(letters) if letters.topic == self.topic => {
@@ -262,8 +261,10 @@ impl Story {
                         held.set_phase(Phase::Leased);
                         (held.attempt, held.until_ms) = (0, now);
                     }
-                    let detail = format!("from dead letter {}; its attempts count anew", letter.letter);
-                    page.of_group(redrive.consumer_group, "redriven", detail);
+                    page.of_group(
+                        redrive.consumer_group,
+                        TraceEvent::Redriven { letter: letter.letter.get() },
+                    );
                 }
             }
             Command::CommitOffset(commit) | Command::SetOffset(ledgermq_state::SetOffset { commit, .. })
@@ -272,9 +273,8 @@ impl Story {
                 let is_passed = commit.offset > at;
                 let held = self.held(commit.consumer_group);
                 if std::mem::replace(&mut held.is_passed, is_passed) != is_passed {
-                    let side = if is_passed { "behind it" } else { "at it or before" };
-                    let detail = format!("{}, {side}", commit.offset);
-                    page.of_group(commit.consumer_group, "offset committed", detail);
+                    let event = TraceEvent::OffsetCommitted { offset: commit.offset, is_after: is_passed };
+                    page.of_group(commit.consumer_group, event);
                 }
             }
             Command::SkipMessages(skip)
@@ -286,7 +286,7 @@ impl Story {
                     forget_delivery(held);
                     held.set_phase(Phase::Consumed);
                     held.attempt = 0;
-                    page.of_group(skip.consumer_group, "skipped", "by an operator".to_owned());
+                    page.of_group(skip.consumer_group, TraceEvent::Skipped);
                 }
             }
             Command::ResetProgress(reset) if reset.topic == self.topic => {
@@ -296,8 +296,10 @@ impl Story {
                     forget_delivery(held);
                     held.set_phase(if is_before { Phase::Unspecified } else { Phase::Consumed });
                     held.attempt = 0;
-                    let side = if is_before { "it comes again" } else { "it is passed over" };
-                    page.of_group(reset.consumer_group, "group moved", format!("to offset {offset}: {side}"));
+                    page.of_group(
+                        reset.consumer_group,
+                        TraceEvent::Reset { offset: *offset, is_after: !is_before },
+                    );
                 }
             }
             _ => {}
@@ -312,31 +314,37 @@ impl Story {
         self.known.deliver_at_ms == Some(deliver_at.get()) && physical.get() == self.known.identity
     }
 
-    fn stored(&self, page: &mut Page<'_>, what: &str, record_at: u32, id: &[u8], record: &bytes::Bytes) {
+    fn visible(&self) -> RecordKind {
+        RecordKind::Visible { offset: self.known.offset }
+    }
+
+    fn stored(
+        &self,
+        page: &mut Page<'_>,
+        kind: RecordKind,
+        record_at: u32,
+        id: &[u8],
+        record: &bytes::Bytes,
+    ) {
         if id != self.id.as_bytes() {
             return;
         }
         let at = page.entry.payload_at.get() + u64::from(record_at);
         if !self.known.records.contains(&at) {
-            let detail = "the same message id: answered with the first result".to_owned();
-            page.row("sent again", detail);
+            page.row(TraceEvent::DuplicateSend);
             return;
         }
         let Ok(stored) = StoredMessage::decode(record) else { return };
-        let mut detail = format!("record of {} bytes at {at}, queue {}", record.len(), stored.queue);
-        if what == "stored"
-            && let Some(offset) = self.known.offset
-        {
-            detail.push_str(&format!(", offset {offset}"));
-        }
-        if let Some(deliver_at) = stored.properties.deliver_at_ms {
-            detail.push_str(&format!(", until {deliver_at}"));
-        }
-        if let Some(group) = &stored.properties.message_group {
-            detail.push_str(&format!(", message group {group}"));
-        }
-        detail.push_str(&format!(", born {} at {}", stored.born_at, stored.properties.born_host));
-        page.row(what, detail);
+        let record = TracedRecord {
+            bytes: record.len(),
+            at,
+            queue: stored.queue,
+            deliver_at_ms: stored.properties.deliver_at_ms,
+            message_group: stored.properties.message_group.as_deref(),
+            born_at: stored.born_at,
+            born_host: &stored.properties.born_host,
+        };
+        page.row(TraceEvent::Stored(kind, record));
     }
 
     fn stored_in_batch(&self, page: &mut Page<'_>, append: &AppendBatches) {
@@ -344,13 +352,9 @@ impl Story {
             let (at, count) = (page.entry.payload_at.get() + record_at, record.count());
             let addresses = self.known.records.iter();
             for position in addresses.filter_map(|of| of.checked_sub(at)).filter(|of| *of < count.into()) {
-                let offset =
-                    self.known.offset.map_or_else(String::new, |offset| format!(", offset {offset}"));
-                let (bytes, queue) = (record.bytes(), record.queue);
-                let detail = format!(
-                    "message {position} of {count} in a batch record of {bytes} bytes at {at}, queue {queue}{offset}"
-                );
-                page.row("stored", detail);
+                let (count, bytes) = (count.into(), record.bytes() as u64);
+                let (queue, offset) = (record.queue, self.known.offset);
+                page.row(TraceEvent::StoredInBatch { position, count, bytes, at, queue, offset });
             }
         }
     }
@@ -358,10 +362,10 @@ impl Story {
     fn relocated(&self, page: &mut Page<'_>, relocate: &RelocateQueue) {
         let entry =
             page.entry.payload_at.get()..page.entry.payload_at.get() + page.entry.payload.len() as u64;
-        if let Some(at) =
+        if let Some(&at) =
             self.known.records.iter().find(|at| relocate.topic == self.topic && entry.contains(at))
         {
-            page.row("carried", format!("stored once more at {at}, so that its old segment can go"));
+            page.row(TraceEvent::Relocated { to: at });
         }
     }
 
@@ -373,7 +377,7 @@ impl Story {
             let (Owed::Half(identity) | Owed::Timer(_, identity)) = record.owed;
             self.known.identity = identity.get();
             let at = page.entry.payload_at.get() + u64::from(record.message.record_at);
-            page.row("carried", format!("stored once more at {at}, so that its old segment can go"));
+            page.row(TraceEvent::Relocated { to: at });
         }
     }
 
@@ -385,9 +389,8 @@ impl Story {
             return;
         }
         self.known.is_decided = true;
-        let offset = self.known.offset.map_or_else(String::new, |offset| format!(" at offset {offset}"));
-        let late = page.log_time.get().saturating_sub(deliver_at);
-        page.row("fired", format!("visible{offset}, {late} ms after its time"));
+        let late_ms = page.log_time.get().saturating_sub(deliver_at);
+        page.row(TraceEvent::Fired { offset: self.known.offset, late_ms });
     }
 
     fn expired(&mut self, page: &mut Page<'_>, expire: &ExpireMessages) {
@@ -400,12 +403,12 @@ impl Story {
             && !std::mem::replace(&mut self.known.is_expired, true)
         {
             let why = match expire.cause {
-                ExpiryCause::Time => "its topic keeps messages no longer",
-                ExpiryCause::Size => "the log was larger than the broker keeps it",
-                ExpiryCause::QueueSize(_) => "its queue exceeded retention.bytes",
-                ExpiryCause::Request => "a client requested its deletion",
+                ExpiryCause::Time => Expiry::Time,
+                ExpiryCause::Size => Expiry::LogSize,
+                ExpiryCause::QueueSize(_) => Expiry::QueueSize,
+                ExpiryCause::Request => Expiry::Request,
             };
-            page.row("expired", why.to_owned());
+            page.row(TraceEvent::Expired(why));
         }
     }
 
@@ -489,11 +492,8 @@ impl Story {
         (held.attempt, held.client) = (attempt, lease.client);
         held.until_ms = UnixMillis(now).saturating_add_ms(lease.invisible_ms).get();
         let until = held.until_ms;
-        let mut detail = format!("attempt {attempt}, invisible until {until}");
-        if was_older {
-            detail.push_str("; the acknowledgement before was of an earlier delivery");
-        }
-        let row = page.of_group(lease.consumer_group, "delivered", detail);
+        let event = TraceEvent::Delivered { attempt, until_ms: until, follows_stale_ack: was_older };
+        let row = page.of_group(lease.consumer_group, event);
         row.attempt = Some(attempt);
         row.until_ms = Some(until);
         // Named when the page is sent.
@@ -511,7 +511,7 @@ impl Story {
         if applies {
             held.set_phase(Phase::Consumed);
             held.since_ms = now;
-            page.of_group(group, "passed over", "no member of the group wanted it".to_owned());
+            page.of_group(group, TraceEvent::FilteredOut);
         }
     }
 
@@ -524,19 +524,18 @@ impl Story {
                 held.delivery = epoch.get();
                 held.set_phase(Phase::Consumed);
                 held.since_ms = now;
-                let late = now.saturating_sub(held.until_ms);
-                let late =
-                    if late > 0 { format!(", {late} ms after its lease ended") } else { String::new() };
-                let detail = format!("delivery {}{late}", epoch.get());
-                page.of_group(group, "acknowledged", detail).attempt = Some(attempt);
+                let event = TraceEvent::Acknowledged {
+                    delivery: epoch.get(),
+                    late_ms: now.saturating_sub(held.until_ms),
+                };
+                page.of_group(group, event).attempt = Some(attempt);
             }
             (Phase::Consumed, true) => {
                 held.delivery = epoch.get();
-                page.of_group(group, "acknowledged again", format!("delivery {}", epoch.get()));
+                page.of_group(group, TraceEvent::DuplicateAck { delivery: epoch.get() });
             }
             _ => {
-                let detail = format!("delivery {} is not the newest: no effect", epoch.get());
-                page.of_group(group, "acknowledgement refused", detail);
+                page.of_group(group, TraceEvent::StaleAck { delivery: epoch.get() });
             }
         }
     }
@@ -546,18 +545,21 @@ impl Story {
         page: &mut Page<'_>,
         group: ConsumerGroupId,
         epoch: DeliveryEpoch,
-        what: &str,
+        what: LeaseChange,
         change: impl FnOnce(&mut Held),
     ) {
         let held = self.held(group);
         if held.phase() != Phase::Leased || !names(held, epoch) {
-            page.of_group(group, what, format!("delivery {} is over: no effect", epoch.get()));
+            page.of_group(group, TraceEvent::StaleLeaseChange { change: what, delivery: epoch.get() });
             return;
         }
         held.delivery = epoch.get();
         change(held);
         let (attempt, until) = (held.attempt, held.until_ms);
-        let row = page.of_group(group, what, format!("delivery {}, invisible until {until}", epoch.get()));
+        let row = page.of_group(
+            group,
+            TraceEvent::LeaseChanged { change: what, delivery: epoch.get(), until_ms: until },
+        );
         row.attempt = Some(attempt);
         row.until_ms = Some(until);
     }
@@ -577,16 +579,19 @@ impl Story {
             // The queue of the dead letters says whether it happened, while it keeps the letter.
             let is_moved = place.is_some() || (held.phase() == Phase::Leased && names(held, letter.epoch));
             if !is_moved {
-                let detail = format!("delivery {} is over: no effect", letter.epoch.get());
-                page.of_group(group, "dead letter refused", detail);
+                page.of_group(group, TraceEvent::StaleDeadLetter { delivery: letter.epoch.get() });
                 continue;
             }
             held.delivery = letter.epoch.get();
             held.set_phase(Phase::Consumed);
             held.since_ms = page.log_time.get();
             let attempts = letter.record.attempts;
-            let detail = format!("{} after {attempts} attempts", letter.record.reason.as_str());
-            let row = page.of_group(group, "dead-lettered", detail);
+            let cause = match letter.record.reason {
+                DeadLetterReason::AttemptsExhausted => DeadLetterCause::AttemptsExhausted,
+                DeadLetterReason::Forwarded => DeadLetterCause::Forwarded,
+                DeadLetterReason::SentBack => DeadLetterCause::SentBack,
+            };
+            let row = page.of_group(group, TraceEvent::DeadLettered { cause, attempts });
             row.attempt = Some(attempts);
             row.dead_letter =
                 place.map(|(offset, _)| wire::Place { group: String::new(), queue: 0, offset: offset.get() });

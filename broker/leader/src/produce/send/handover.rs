@@ -2,9 +2,8 @@
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, features};
-use ledgermq_edge::metadata::send_targets::{REPEATS_ONLY, TAKE_BACK};
 use ledgermq_edge::produce::record_batches::packing;
-use ledgermq_edge::request::SendRequest;
+use ledgermq_edge::request::{Purpose, Question, SendRequest};
 use ledgermq_state::{Answer, Command, Generation, HandOverSends, TopicView};
 
 use super::{Sent, Target, resends};
@@ -21,11 +20,12 @@ pub(super) async fn before_send(
     let copies = resends::as_copies(producers, &send.messages, |_| Some(topic.id))?;
     let keys = || {
         let target =
-            Target { topic: topic.clone(), generation: Generation(send.generation), queue: QueueId(0) };
+            Target { topic: topic.clone(), generation: Generation(0), is_question: true, queue: QueueId(0) };
         let batch = packing::is_candidate(send)
             .then(|| HandOverSends::key_of_batch(topic.id, packing::identity(&send.messages)));
         // One message is enough to reject a send that is retried as a whole.
-        let count = if batch.is_some() && send.generation != TAKE_BACK { 1 } else { usize::MAX };
+        let count =
+            if batch.is_some() && send.purpose != Purpose::Ask(Question::TakeBack) { 1 } else { usize::MAX };
         copies
             .as_ref()
             .unwrap_or(&send.messages)
@@ -35,10 +35,10 @@ pub(super) async fn before_send(
             .chain(batch)
             .collect()
     };
-    settle(&producers.kernel, send.generation, keys).await
+    settle(&producers.kernel, send.purpose, keys).await
 }
 
-pub(super) async fn before_batch(kernel: &Kernel, question: u32, sent: &[Sent<'_>]) -> Result<(), Ended> {
+pub(super) async fn before_batch(kernel: &Kernel, question: Purpose, sent: &[Sent<'_>]) -> Result<(), Ended> {
     settle(kernel, question, || sent.iter().map(key_of).collect()).await
 }
 
@@ -48,15 +48,15 @@ fn key_of(sent: &Sent<'_>) -> u64 {
 }
 
 /// Afterwards the state has every send that was acknowledged, also by a later leader.
-async fn settle(kernel: &Kernel, question: u32, keys: impl FnOnce() -> Vec<u64>) -> Result<(), Ended> {
+async fn settle(kernel: &Kernel, question: Purpose, keys: impl FnOnce() -> Vec<u64>) -> Result<(), Ended> {
     // A full disk stores no other attempt, and its reserve is not for sends.
-    if question == REPEATS_ONLY
+    if question == Purpose::Ask(Question::RepeatsOnly)
         || kernel.state.feature_level() < features::SEND_HANDOVERS
         || kernel.check_room_for_messages().is_err()
     {
         return Ok(barrier(kernel).await?);
     }
-    let command = HandOverSends { keys: keys(), is_taken_back: question == TAKE_BACK };
+    let command = HandOverSends { keys: keys(), is_taken_back: question == Purpose::Ask(Question::TakeBack) };
     match kernel.propose(Command::HandOverSends(command).encode(kernel.now())).await? {
         Answer::Noted => Ok(()),
         other => Err(unexpected("HandOverSends", &other)),

@@ -16,11 +16,10 @@ use ledgermq_common::{
     ConsumerGroupName, FeatureLevel, GroupId, GroupName, NodeId, QueueId, QueueOffset, Term, TopicName,
 };
 use ledgermq_edge::Edge;
-use ledgermq_edge::metadata::send_targets::HAND_OVER;
 use ledgermq_edge::request::topology::{ClusterView, GroupView, MemberView, TopicKnowledge, Topology};
 use ledgermq_edge::request::{
     Arrival, CallContext, ConsumerGroupDescription, Delivered, Fate, GroupRequest, GroupResponse, Leadership,
-    LocalGroups, NotExecuted, Received, Stored, StoredAs, TopicDescription,
+    LocalGroups, NotExecuted, Purpose, Question, Received, Stored, StoredAs, TopicDescription,
 };
 use ledgermq_edge::routing::forward::server::forward_service;
 use ledgermq_grpc::route::{AdvertisedAddress, RouteEndpoints};
@@ -136,7 +135,9 @@ impl LocalGroups for Member {
         self.requests.lock().push(request.clone());
         self.contexts.lock().push(context.clone());
         Ok(match request {
-            GroupRequest::Send(send) if send.generation == HAND_OVER => GroupResponse::Moved,
+            GroupRequest::Send(send) if send.purpose == Purpose::Ask(Question::HandOver) => {
+                GroupResponse::Moved
+            }
             GroupRequest::Send(send) => GroupResponse::Stored(self.store(&send.messages)),
             GroupRequest::Receive(receive) => {
                 self.polls.send_modify(|polls| *polls += 1);

@@ -31,6 +31,20 @@ fn a_full_disk_travels_as_the_released_sentence() {
 }
 
 #[test]
+fn a_question_travels_as_its_released_generation() {
+    let numbers = [
+        (Purpose::STORE, 0),
+        (Purpose::Store { generation: 4_294_967_292 }, 4_294_967_292),
+        (Purpose::Ask(Question::TakeBack), 4_294_967_293),
+        (Purpose::Ask(Question::HandOver), 4_294_967_294),
+        (Purpose::Ask(Question::RepeatsOnly), 4_294_967_295),
+    ];
+    for (purpose, generation) in numbers {
+        assert_eq!((write_purpose(purpose), read_purpose(generation)), (generation, purpose));
+    }
+}
+
+#[test]
 fn a_quota_travels_as_the_released_sentence() {
     let sentences = [
         (false, "quota produce:user:alice exceeded (5 messages/s); retry after 250 ms"),

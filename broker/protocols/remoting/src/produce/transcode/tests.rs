@@ -58,7 +58,12 @@ fn transcodes_exactly(header: &SendRequest, body: &[u8]) -> bool {
     }
     assert!(messages.iter().map(|message| &message.id).eq(ids));
     let messages = Arc::new(messages);
-    let send = request::SendRequest { topic: topic.clone(), messages, generation: 0, is_joined: false };
+    let send = request::SendRequest {
+        topic: topic.clone(),
+        messages,
+        purpose: request::Purpose::STORE,
+        is_joined: false,
+    };
     assert!(packing::is_candidate(&send));
     let expected = packing::pack(&send, packing::identity(&send.messages), request.now).unwrap();
     assert_eq!(packer.finish(topic, Some(QueueId(2)), "host".to_owned()), Some(expected));
