@@ -1,12 +1,15 @@
 //! Answers of apply to commands. They reach the proposer on the leader as values; none is stored or sent.
 
+use std::sync::Arc;
+
 use ledgermq_common::{FeatureLevel, PhysicalOffset};
 
 use crate::batches::participant::ParticipantOutcome;
 use crate::kafka::coordinator::CoordinatorOutcome;
 use crate::kafka::partition_groups::GroupOutcome;
-use crate::mqtt::results::DeviceAnswer;
-use crate::names::{ConsumerGroupId, Generation, GroupMode, TopicId};
+use crate::mqtt::results::{BindOutcome, ConnectOutcome, PublishOutcome, SubscribeOutcome};
+use crate::mqtt::sessions::DeviceSession;
+use crate::names::{Generation, GroupMode};
 use crate::transactions::conflicts::{ConflictListing, Resolution};
 
 pub use crate::batches::append::BatchRefusal;
@@ -27,14 +30,8 @@ pub use crate::transactions::halves::{HalfAt, TransactionEnd};
 pub enum Answer {
     /// One per message of the command, in its order.
     Stored(Vec<StoredAt>),
-    Topic {
-        id: TopicId,
-        created: bool,
-    },
-    ConsumerGroup {
-        id: ConsumerGroupId,
-        created: bool,
-    },
+    Topic(TopicResult),
+    ConsumerGroup(ConsumerGroupResult),
     /// Whether there was something to delete.
     Deleted(bool),
     /// What was granted; a message planned but acknowledged or leased meanwhile is not in here.
@@ -60,31 +57,19 @@ pub enum Answer {
     /// Of a transaction's step in one of its broker groups.
     Participated(ParticipantOutcome),
     /// One per letter of the command, in its order.
-    DeadLettered {
-        /// This entry made the dead-letter topic.
-        created: bool,
-        outcomes: Vec<DeliveryOutcome>,
-    },
+    DeadLettered(DeadLettered),
     /// One per letter of the command, in its order.
     Redriven(Vec<DeliveryOutcome>),
     /// One per message of the command, in its order.
     Scheduled(Vec<Scheduled>),
-    Fired {
-        fired: u32,
-        /// There are more whose time has come.
-        more: bool,
-    },
+    Fired(Fired),
     Recalled(RecallOutcome),
     /// A group was moved in so many queues.
     OffsetsSet(u32),
     /// The named messages that the consumer group had not consumed.
     Skipped(u64),
     OffsetCommitted(CommitOutcome),
-    Expired {
-        messages: u64,
-        /// Of these, summed over the consumer groups: not read yet.
-        unread: u64,
-    },
+    Expired(Expired),
     RetentionSet,
     FiltersSet,
     /// `false`: the KV configuration, the set of forbidden topics or the catalog is full, and nothing was added.
@@ -93,9 +78,8 @@ pub enum Answer {
     FeatureLevel(FeatureLevel),
     /// How many records are at the end of the log now.
     Carried(u32),
-    LogReleased {
-        below: PhysicalOffset,
-    },
+    /// The offset below which the log is released now.
+    LogReleased(PhysicalOffset),
     LiteSynced(LiteSynced),
     LocksContested,
     PartitionGroup(GroupOutcome),
@@ -126,42 +110,25 @@ pub enum Answer {
     /// That of the group now.
     GroupMode(GroupMode),
     SentBack(SendBackOutcome),
-    Device(DeviceAnswer),
+    Connected(ConnectOutcome),
+    Published(PublishOutcome),
+    Subscribed(SubscribeOutcome),
+    /// The epochs of the reports that were ignored because their connections have ended.
+    Reported(Vec<u64>),
+    /// The sessions whose connections this entry ended, as they were before.
+    Disconnected(Vec<Arc<DeviceSession>>),
+    /// The same for a deleted session; `None` if no session has that epoch.
+    SessionEnded(Option<Vec<Arc<DeviceSession>>>),
+    /// The records that this entry stored, by their index in the command.
+    WillsPublished(Vec<usize>),
+    Bound(BindOutcome),
+    /// Whether another command of MQTT had something to do.
+    SessionsChanged(bool),
     /// One per retry of the command, in its order.
     RetriesTaken(Vec<DeliveryOutcome>),
-    /// Who did what, and it is done.
+    /// The command has no other result.
     Noted,
     /// False: another change came first.
     RosterSet(bool),
     Refused(Refusal),
-}
-
-impl From<TopicResult> for Answer {
-    fn from(TopicResult { id, created }: TopicResult) -> Self {
-        Self::Topic { id, created }
-    }
-}
-
-impl From<ConsumerGroupResult> for Answer {
-    fn from(ConsumerGroupResult { id, created }: ConsumerGroupResult) -> Self {
-        Self::ConsumerGroup { id, created }
-    }
-}
-
-impl From<DeadLettered> for Answer {
-    fn from(DeadLettered { created, outcomes }: DeadLettered) -> Self {
-        Self::DeadLettered { created, outcomes }
-    }
-}
-
-impl From<Fired> for Answer {
-    fn from(Fired { fired, more }: Fired) -> Self {
-        Self::Fired { fired, more }
-    }
-}
-
-impl From<Expired> for Answer {
-    fn from(Expired { messages, unread }: Expired) -> Self {
-        Self::Expired { messages, unread }
-    }
 }

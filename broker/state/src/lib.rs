@@ -41,7 +41,7 @@
 //! | `delivery` | leases, offsets, members, dead letters and the plans of receives |
 //! | `mqtt` | sessions, retained messages, bindings and shares |
 //! | `retention` | plans of expiry, compaction and relocation |
-//! | [`command`], [`answer`] | all commands, and their results |
+//! | [`command`], [`answer`], `proposal` | all commands, their results, and a command with the type of its result |
 //! | `machine` | [`BrokerState`]: dispatch, the events that concern every feature, checkpoints and snapshots |
 //!
 //! The modules from `routing` to `retention` are *features*. Each has its commands, a struct with private fields, and
@@ -69,6 +69,7 @@ mod machine;
 mod message;
 mod mqtt;
 pub mod names;
+mod proposal;
 mod retention;
 mod routing;
 mod storage;
@@ -79,22 +80,22 @@ pub use access::audit_log::Audited;
 pub use access::queries::Accessor;
 pub use access::quotas::StoredQuotas;
 pub use answer::{
-    Answer, BatchPartlyStored, BatchRefusal, ChangeOutcome, CommitOutcome, DeliveryOutcome, Granted, HalfAt,
-    JoinOutcome, LiteSynced, LockOutcome, Placed, RecallOutcome, Refusal, Scheduled, SendBackOutcome,
-    StoredAt, TransactionEnd,
+    Answer, BatchPartlyStored, BatchRefusal, ChangeOutcome, CommitOutcome, ConsumerGroupResult, DeadLettered,
+    DeliveryOutcome, Expired, Fired, Granted, HalfAt, JoinOutcome, LiteSynced, LockOutcome, Placed,
+    RecallOutcome, Refusal, Scheduled, SendBackOutcome, StoredAt, TopicResult, TransactionEnd,
 };
 pub use batches::participant::ParticipantOutcome;
 pub use batches::queries::ActiveProducer;
 pub use batches::sequences::{ProducerSequence, SequenceRefusal};
 pub use command::{
     AckEntry, AckMessages, Addresses, AdvanceRemoval, AppendBatches, AppendDelayed, AppendInOrder,
-    AppendLite, AssignPartitions, AssignmentBasis, BATCH_RECORD_BYTES_MAX, Backoff, BatchRecord, BatchSource,
-    BatchTopic, BindTopic, CarriedRecord, CarryRecords, CarryRetry, CatalogChange, CatalogEntry,
-    ChangeAccess, ChangeCatalog, ChangeInvisible, ChangeQuota, ChangeRole, ChangeSubscriptions,
+    AppendLite, AssignPartitions, AssignmentBasis, AuditedAction, BATCH_RECORD_BYTES_MAX, Backoff,
+    BatchRecord, BatchSource, BatchTopic, BindTopic, CarriedRecord, CarryRecords, CarryRetry, CatalogChange,
+    CatalogEntry, ChangeAccess, ChangeCatalog, ChangeInvisible, ChangeQuota, ChangeRole, ChangeSubscriptions,
     ClearConsumerGroup, CloseGeneration, CloseShare, Command, CommandError, CommitOffset,
     CommitPartitionOffsets, ConfigureTopic, Connecting, ConnectionEnd, ConsumerGroupSettings, CopyRecord,
     CountTransactionChecks, CreateConfiguredTopic, CreateConsumerGroup, CreateTopic, DeadLetter,
-    DeadLetterReason, DeadLetterRecord, DecisionSource, Deed, DeleteConsumerGroup, DeletePartitionGroup,
+    DeadLetterReason, DeadLetterRecord, DecisionSource, DeleteConsumerGroup, DeletePartitionGroup,
     DeletePartitionOffsets, DeleteRetained, DeleteTopic, DeliverySteps, DisconnectDevices, DrainGeneration,
     EndDeviceSession, EndTransaction, ExpireConsumerGroups, ExpireDevices, ExpireGroupMembers, ExpireLite,
     ExpireMessages, ExpirePartitionGroups, ExpiryCause, ExtendLeases, FireTimers, ForbidTopic,
@@ -166,13 +167,14 @@ pub use machine::{
 };
 pub use message::address::is_kept;
 pub use mqtt::queries::DeviceStats;
-pub use mqtt::results::DeviceAnswer;
+pub use mqtt::results::{BindOutcome, ConnectOutcome, PublishOutcome, SubscribeOutcome};
 pub use mqtt::retained::Retained;
 pub use mqtt::sessions::DeviceSession;
 pub use names::{
     AttemptHash, BodyEncoding, CatalogId, ClientHash, ConsumerGroupId, Decision, DeliveryEpoch, Generation,
     GroupMode, MessageIdHash, MessageType, OrderKey, Permission, ResetId, TopicId,
 };
+pub use proposal::{Proposal, ResultOf, Typed};
 pub use retention::plans::{CarryPlan, LogPins, Pinned};
 pub use retention::queue_sizes::QueueSizes;
 pub use retention::relocation::evacuation::{Mobility, Occupant, QueuePart};

@@ -2,11 +2,7 @@
 //! out in log order and never again, so a handle or an index entry of a deleted topic can never be
 //! taken for one of a topic created later under the same name.
 
-use ledgermq_common::PhysicalOffset;
-use ledgermq_common::clock::UnixMillis;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::encoding::encoded::{KeyPart, encoded_fields};
 
 pub use ledgermq_common::message::{BodyEncoding, MessageType};
 
@@ -185,24 +181,5 @@ impl Permission {
             4 => Self::ReadWrite,
             _ => return None,
         })
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub(crate) struct TimerKey {
-    pub(crate) deliver_at: UnixMillis,
-    pub(crate) physical: PhysicalOffset,
-}
-
-encoded_fields!(TimerKey { deliver_at, physical });
-
-impl KeyPart for TimerKey {
-    fn put_key(self, out: &mut Vec<u8>) {
-        (self.deliver_at, self.physical).put_key(out);
-    }
-
-    fn take_key(from: &mut &[u8]) -> Option<Self> {
-        let (deliver_at, physical) = KeyPart::take_key(from)?;
-        Some(Self { deliver_at, physical })
     }
 }

@@ -11,6 +11,7 @@ const CYCLE_LINES_MAX: usize = 5_000;
 type Name = Vec<String>;
 type Graph<T> = BTreeMap<T, BTreeSet<T>>;
 
+/// A feature is a folder that imports the kernel, so an import in the other direction is a cycle too.
 #[test]
 fn no_feature_is_in_a_cycle_with_another_or_with_the_kernel() {
     for folder in [STATE, LEADER] {
@@ -21,21 +22,6 @@ fn no_feature_is_in_a_cycle_with_another_or_with_the_kernel() {
         }
         assert!(features.values().filter(|imports| imports.contains("kernel")).count() > 10, "{folder}");
         assert_eq!(cycles(&features), BTreeSet::new(), "these modules of {folder} import each other");
-    }
-}
-
-#[test]
-fn the_kernel_imports_no_feature() {
-    for folder in [STATE, LEADER] {
-        let krate = Crate::read(folder);
-        let features = krate.features();
-        for (module, imports) in
-            krate.imports().iter().filter(|(module, _)| module.starts_with(&["kernel".into()]))
-        {
-            let feature =
-                imports.iter().find(|name| name.first().is_some_and(|top| features.contains_key(top)));
-            assert_eq!(feature, None, "imported by {module:?} of {folder}");
-        }
     }
 }
 
@@ -83,7 +69,7 @@ fn a_feature_adds_methods_only_to_its_own_types() {
                 let owner = tokens(header)
                     .iter()
                     .filter_map(|word| module.uses.get(word))
-                    .map(|path| krate.module_of(path))
+                    .filter_map(|path| krate.module_of(path))
                     .find(|owner| {
                         owner.first() != name.first()
                             && owner.len() == 1
@@ -162,27 +148,35 @@ impl Crate {
         }
     }
 
-    /// The module that defines an item.
-    fn module_of(&self, path: &[String]) -> Name {
+    /// The module that defines an item; `None` if it is re-exported from another crate.
+    fn module_of(&self, path: &[String]) -> Option<Name> {
         let depth =
             (0..=path.len()).rfind(|depth| self.modules.contains_key(&path[..*depth])).expect("lib.rs");
         match path.get(depth).and_then(|item| self.modules[&path[..depth]].uses.get(item)) {
             Some(original) if original != path => self.module_of(&[original, &path[depth + 1..]].concat()),
-            _ => path[..depth].to_vec(),
+            None if path.get(depth).is_some_and(|item| self.modules[&path[..depth]].re_exports(item)) => None,
+            _ => Some(path[..depth].to_vec()),
         }
     }
 
     fn imports(&self) -> Graph<Name> {
-        let of = |module: &Module| module.paths.iter().map(|path| self.module_of(path)).collect();
+        let of = |module: &Module| module.paths.iter().filter_map(|path| self.module_of(path)).collect();
         self.modules.iter().map(|(name, module)| (name.clone(), of(module))).collect()
     }
 
     /// The fields of the struct that a top-level folder is named after.
     fn features(&self) -> BTreeMap<String, String> {
+        let imports = self.imports();
+        let is_in = |name: &Name, folder: &str| name.first().is_some_and(|top| top == folder);
+        let imports_kernel = |folder: &str| {
+            imports
+                .iter()
+                .any(|(name, of)| is_in(name, folder) && of.iter().any(|name| is_in(name, "kernel")))
+        };
         let tops = self
             .modules
             .iter()
-            .filter(|(name, _)| name.len() == 1 && !["kernel", "metrics"].contains(&&*name[0]));
+            .filter(|(name, _)| name.len() == 1 && name[0] != "kernel" && imports_kernel(&name[0]));
         let features = tops.filter_map(|(name, module)| {
             let (_, rest) = module.code.split_once(&format!("struct {} {{", type_name(&name[0])))?;
             Some((name[0].clone(), rest.split_once("\n}")?.0.to_owned()))
@@ -192,6 +186,13 @@ impl Crate {
 }
 
 impl Module {
+    fn re_exports(&self, item: &String) -> bool {
+        self.code
+            .split("pub use ")
+            .skip(1)
+            .any(|rest| tokens(rest.split(';').next().unwrap_or_default()).contains(item))
+    }
+
     fn parse(name: &Name, text: &str, is_module: &dyn Fn(&Name) -> bool) -> Self {
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned();
         let (words, mut uses, mut paths) = (tokens(&code), BTreeMap::new(), Vec::new());

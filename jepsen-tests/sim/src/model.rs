@@ -26,10 +26,9 @@ pub mod transactions;
 use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::remoting_fields::{NONCE, system_property};
-use ledgermq_common::{FeatureLevel, features};
-use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
+use ledgermq_common::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, features};
 use ledgermq_state::command::AppendedMessage;
-use ledgermq_state::{Answer, Command, Placed, Refusal, StoredMessage};
+use ledgermq_state::{Answer, Command, Expired, Fired, Placed, Refusal, StoredMessage};
 
 use crate::names::{Book, ORDERED_TOPIC};
 use crate::timers::{NowVisible, TimerModel};
@@ -140,7 +139,7 @@ impl Model {
                 let visible = self.timers.append(&append, &scheduled, self.log_time);
                 self.become_visible(index, visible)
             }
-            (Command::FireTimers(fire), Answer::Fired { fired, more }) => {
+            (Command::FireTimers(fire), Answer::Fired(Fired { fired, more })) => {
                 let visible = self.timers.fire(fire, fired, more, self.log_time);
                 self.become_visible(index, visible)
             }
@@ -163,7 +162,7 @@ impl Model {
             {
                 Ok(())
             }
-            (Command::ExpireMessages(expire), Answer::Expired { .. }) => {
+            (Command::ExpireMessages(expire), Answer::Expired(_)) => {
                 self.accounts.letters_expire(expire.queues.first().map_or(0, |(_, min)| *min), self.log_time);
                 self.order.have_letters_expired = true;
                 Ok(())
@@ -187,11 +186,11 @@ impl Model {
             (Command::CarryRecords(_) | Command::CarryRetry(_), Answer::Carried(_))
             | (Command::SetRoster(_), Answer::RosterSet(_))
             | (Command::RecordTransactionConflict(_), Answer::ConflictRecorded(_))
-            | (Command::ReleaseLog(_), Answer::LogReleased { .. })
-            | (Command::CreateTopic(_) | Command::ConfigureTopic(_), Answer::Topic { .. })
-            | (Command::AutoCreateConsumerGroup(_), Answer::ConsumerGroup { .. })
+            | (Command::ReleaseLog(_), Answer::LogReleased(_))
+            | (Command::CreateTopic(_) | Command::ConfigureTopic(_), Answer::Topic(_))
+            | (Command::AutoCreateConsumerGroup(_), Answer::ConsumerGroup(_))
             // Everybody who makes a group gives it the same settings.
-            | (Command::CreateConsumerGroup(_) | Command::UpdateConsumerGroup(_), Answer::ConsumerGroup { .. }) => {
+            | (Command::CreateConsumerGroup(_) | Command::UpdateConsumerGroup(_), Answer::ConsumerGroup(_)) => {
                 Ok(())
             }
             (command, answer) => Err(format!("entry {index}: {command:?} was answered by {answer:?}")),
@@ -200,9 +199,9 @@ impl Model {
 
     fn count(&mut self, answer: &Answer) {
         match answer {
-            Answer::Expired { messages, .. } => self.keeping.expired += messages,
+            Answer::Expired(Expired { messages, .. }) => self.keeping.expired += messages,
             Answer::Carried(records) => self.keeping.carried += u64::from(*records),
-            Answer::LogReleased { below } if *below > self.keeping.released_below => {
+            Answer::LogReleased(below) if *below > self.keeping.released_below => {
                 self.keeping.released_below = *below;
                 self.keeping.releases += 1;
             }
@@ -254,12 +253,12 @@ mod tests {
         let mut model = Model::default();
         let create =
             CreateTopic { name: Book::Orders.topic().to_owned(), settings: TopicSettings::normal(1) };
-        let answer = Answer::Topic { id: TopicId(1), created: true };
+        let answer = Answer::Topic(TopicResult { id: TopicId(1), created: true });
         let command = Command::CreateTopic(create).encode(UnixMillis(1));
         model.apply(0, &command, answer).unwrap();
         let (name, settings) = (Reader::Billing.group().to_owned(), ConsumerGroupSettings::default());
         let create = Command::CreateConsumerGroup(CreateConsumerGroup { name, settings });
-        let answer = Answer::ConsumerGroup { id: ConsumerGroupId(1), created: true };
+        let answer = Answer::ConsumerGroup(ConsumerGroupResult { id: ConsumerGroupId(1), created: true });
         model.apply(0, &create.encode(UnixMillis(1)), answer).unwrap();
         model
     }

@@ -8,11 +8,11 @@ use ledgermq_edge::policy::quotas::wire::{read_key, read_limits, write};
 use ledgermq_edge::request::{Code, DEADLINE_MS_MAX, GroupRequest, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
-use ledgermq_state::{Answer, ChangeQuota, Command, Deed, Refusal};
+use ledgermq_state::{AuditedAction, ChangeQuota, Refusal, Typed};
 use tokio::time::Instant;
 
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::long_poll::LongPoll;
 
@@ -30,13 +30,13 @@ pub(crate) async fn change(kernel: &Kernel, request: &wire::ChangeQuota) -> Resu
     let what = event.with_changes(Some(settings(before)), Some(settings(limits))).encode();
     let wire::Deed { by, from, .. } = request.deed.clone().unwrap_or_default();
 
-    let command = ChangeQuota { deed: Deed { by, from, what }, key, limits };
-    match kernel.propose(Command::ChangeQuota(command).encode(kernel.now())).await? {
-        Answer::Noted => {}
-        Answer::Refused(Refusal::QuotaUnknown) => {
+    let command = ChangeQuota { action: AuditedAction { by, from, what }, key, limits };
+    match kernel.propose(Typed::ChangeQuota(command).encode(kernel.now())).await? {
+        Ok(()) => {}
+        Err(Refusal::QuotaUnknown) => {
             return Err(Refused::new(Code::NotFound, format!("there is no quota {rule}")).into());
         }
-        other => return Err(unexpected("ChangeQuota", &other)),
+        Err(refusal) => return Err(refusal.into()),
     }
     // This broker enforces the change before the administrator gets the response.
     let stored = kernel.state.quotas();

@@ -7,10 +7,10 @@ use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::wire::read_role_change;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
-use ledgermq_state::{ChangeRole, Command};
+use ledgermq_state::{ChangeRole, Typed};
 
 use super::AccessControl;
-use super::users::{check_denies, deed, has_administrator, propose_checked};
+use super::users::{audited_action, check_denies, has_administrator, propose_checked};
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 
@@ -22,9 +22,9 @@ pub(crate) async fn change(
     let request = asked.change.clone().unwrap_or_default();
     let change =
         read_role_change(&request).map_err(|illegal| Refused::new(Code::BadRequest, illegal.to_string()))?;
-    let command = ChangeRole { deed: deed(asked.deed.as_ref()), role: request.role, change };
+    let command = ChangeRole { action: audited_action(asked.deed.as_ref()), role: request.role, change };
     let check = || check_effect(&access_control.kernel, guard, &command.role, &command.change);
-    propose_checked(access_control, Command::ChangeRole(command.clone()), check).await
+    propose_checked(access_control, Typed::ChangeRole(command.clone()), check).await
 }
 
 /// Rejects a change that would drop a Deny rule unnoticed, or leave no local user to administer the cluster.

@@ -16,11 +16,11 @@ use ledgermq_edge::policy::users::wire::{entry_of_user, read_policy, read_rule};
 use ledgermq_edge::request::{Code, NotExecuted, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::change_user_request::Change as Asked;
-use ledgermq_state::{Answer, ChangeAccess, Command, Deed};
+use ledgermq_state::{AuditedAction, ChangeAccess, Typed};
 
 use super::AccessControl;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 
 const LOG_TARGET: &str = log_target!("users");
@@ -74,20 +74,21 @@ async fn change_if(
         let is_legacy = access_control.kernel.state.feature_level() < features::STRICT_RULES;
         rules.iter_mut().for_each(|rule| rule.is_legacy = is_legacy);
     }
-    let command = ChangeAccess { deed: deed(asked.deed.as_ref()), user: request.username, change };
+    let command =
+        ChangeAccess { action: audited_action(asked.deed.as_ref()), user: request.username, change };
     let check = || {
         if !is_expected(access_control.kernel.state.user(&command.user).as_deref()) {
             return Err(Refused::new(Code::PreconditionFailed, "the user was changed meanwhile; retry"));
         }
         check_effect(&access_control.kernel, guard, &command.user, &command.change)
     };
-    propose_checked(access_control, Command::ChangeAccess(command.clone()), check).await
+    propose_checked(access_control, Typed::ChangeAccess(command.clone()), check).await
 }
 
 /// Changes of users and roles take turns, so that `check` sees the state to which the command is applied.
 pub(super) async fn propose_checked(
     access_control: &Arc<AccessControl>,
-    command: Command,
+    command: Typed<()>,
     check: impl FnOnce() -> Result<(), Refused>,
 ) -> Result<wire::ChangeUserResponse, Ended> {
     let turn = Arc::clone(&access_control.user_change).lock_owned().await;
@@ -99,12 +100,8 @@ pub(super) async fn propose_checked(
         let _turn = turn;
         leader.propose(command).await
     });
-    match proposed.await.map_err(|error| NotExecuted::OutcomeUnknown { detail: error.to_string() })?? {
-        Answer::Noted => {
-            Ok(wire::ChangeUserResponse { changed: access_control.kernel.state.access_changed() })
-        }
-        other => Err(unexpected("ChangeAccess", &other)),
-    }
+    proposed.await.map_err(|error| NotExecuted::OutcomeUnknown { detail: error.to_string() })???;
+    Ok(wire::ChangeUserResponse { changed: access_control.kernel.state.access_changed() })
 }
 
 /// Rejects a change that would drop a Deny rule unnoticed, or leave nobody to administer the cluster.
@@ -206,9 +203,9 @@ fn read_change(request: &wire::ChangeUserRequest) -> Result<Option<Change>, Ille
     }))
 }
 
-pub(super) fn deed(sent: Option<&wire::Deed>) -> Deed {
+pub(super) fn audited_action(sent: Option<&wire::Deed>) -> AuditedAction {
     let wire::Deed { by, from, what } = sent.cloned().unwrap_or_default();
-    Deed { by, from, what }
+    AuditedAction { by, from, what }
 }
 
 fn check_level(kernel: &Kernel) -> Result<(), Refused> {
@@ -283,10 +280,8 @@ async fn make_first(kernel: &Arc<Kernel>, first: &FirstAdministrator) -> Result<
         Change::Create { kind: UserKind::Super, status: UserStatus::Enabled, secret }
     };
     let what = "the first administrator, by the configuration".to_owned();
-    let deed = Deed { by: String::new(), from: String::new(), what };
-    let command = ChangeAccess { deed, user: first.name.clone(), change };
-    match kernel.propose(Command::ChangeAccess(command).encode(kernel.now())).await? {
-        Answer::Noted => Ok(true),
-        other => Err(unexpected("ChangeAccess", &other)),
-    }
+    let action = AuditedAction { by: String::new(), from: String::new(), what };
+    let command = ChangeAccess { action, user: first.name.clone(), change };
+    kernel.propose(Typed::ChangeAccess(command).encode(kernel.now())).await??;
+    Ok(true)
 }

@@ -24,8 +24,8 @@ use ledgermq_edge::request::{Code, NotExecuted, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::command::{AuditHead, encode_append_audit};
 use ledgermq_state::{
-    Answer, Command, ConfigureTopic, CreateConfiguredTopic, MessageProperties, NewMessage, Refusal, TopicId,
-    TopicSettings,
+    ConfigureTopic, CreateConfiguredTopic, MessageProperties, NewMessage, Proposal, Refusal, TopicId,
+    TopicResult, TopicSettings, Typed,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -34,7 +34,7 @@ use super::{AuditLog, check_available, outbox, read};
 use crate::agreement::Limit;
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("audit_log::append");
 
@@ -181,11 +181,12 @@ async fn write(kernel: &Arc<Kernel>, submissions: &[Submission]) -> Result<Vec<R
             return Ok(results.unwrap_or_default());
         }
         let head = AuditHead { next: entry.chain.next, hash: entry.chain.hash, ..entry.head };
-        let command = encode_append_audit(entry.now, &head, moved as u64, &entry.messages);
+        let command =
+            Proposal::AppendAudit(encode_append_audit(entry.now, &head, moved as u64, &entry.messages));
         match (kernel.propose_on_full_disk(command).await?, results) {
-            (Answer::Noted, Some(results)) => return Ok(results),
-            (Answer::Noted | Answer::Refused(Refusal::AuditLogChanged), _) => {}
-            (other, _) => return Err(unexpected("AppendAudit", &other)),
+            (Ok(()), Some(results)) => return Ok(results),
+            (Ok(()) | Err(Refusal::AuditLogChanged), _) => {}
+            (Err(refusal), _) => return Err(refusal.into()),
         }
     }
 }
@@ -204,25 +205,21 @@ async fn prepare_topic(kernel: &Kernel) -> Result<TopicId, Ended> {
             if !is_agreed || (kept.is_own && kept.retention_ms == retention_ms) {
                 return Ok(topic.id);
             }
-            Command::ConfigureTopic(ConfigureTopic {
+            Typed::ConfigureTopic(ConfigureTopic {
                 topic: topic.id,
                 settings: topic.settings,
                 changes: config,
             })
         }
-        None => Command::CreateConfiguredTopic(CreateConfiguredTopic {
+        None => Typed::CreateConfiguredTopic(CreateConfiguredTopic {
             name: AUDIT_TOPIC.to_owned(),
             settings: TopicSettings::normal(1),
             config,
         }),
     };
-    match kernel.propose_on_full_disk(command.encode(kernel.now())).await? {
-        Answer::Topic { id, .. } => {
-            kernel.topics_changed();
-            Ok(id)
-        }
-        other => Err(unexpected("ConfigureTopic", &other)),
-    }
+    let TopicResult { id, .. } = kernel.propose_on_full_disk(command.encode(kernel.now())).await??;
+    kernel.topics_changed();
+    Ok(id)
 }
 
 fn identity(kernel: &Kernel) -> u64 {

@@ -5,10 +5,10 @@ use ledgermq_common::audit_log::{Event, Kind, Outcome, Rule, User};
 use ledgermq_common::features;
 use ledgermq_edge::policy::users::wire::write;
 use ledgermq_proto::admin as wire;
-use ledgermq_state::{Answer, Audited, Command, Deed, NoteDeed};
+use ledgermq_state::{Audited, AuditedAction, NoteDeed, Typed};
 
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 /// For a node that has not recorded an intent. `false`: the feature level is too low.
 pub(crate) async fn note(kernel: &Kernel, done: &wire::Deed) -> Result<bool, Ended> {
@@ -16,15 +16,13 @@ pub(crate) async fn note(kernel: &Kernel, done: &wire::Deed) -> Result<bool, End
         return Ok(false);
     }
     let wire::Deed { by, from, what } = done.clone();
-    let command = NoteDeed { deed: Deed { by, from, what } };
-    match kernel.propose(Command::NoteDeed(command).encode(kernel.now())).await? {
-        Answer::Noted => Ok(true),
-        other => Err(unexpected("NoteDeed", &other)),
-    }
+    let command = NoteDeed { action: AuditedAction { by, from, what } };
+    kernel.propose(Typed::NoteDeed(command).encode(kernel.now())).await??;
+    Ok(true)
 }
 
 pub(super) fn event_of(number: u64, audited: &Audited) -> Event {
-    let Deed { by, from, what } = audited.deed.clone();
+    let AuditedAction { by, from, what } = audited.action.clone();
     let [before, after] =
         [&audited.before, &audited.after].map(|user| user.as_deref().map(write).map(stored));
     let described = match (AuditEvent::parse(&what), after.as_ref().or(before.as_ref())) {

@@ -12,7 +12,7 @@ use ledgermq_edge::request::topology::home_of;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin::cut_step::Step;
 use ledgermq_proto::admin::{CutEnd, CutStep, CutStepResult};
-use ledgermq_state::Command;
+use ledgermq_state::Typed;
 use ledgermq_state::command::RecordCut;
 use tokio::time::Instant;
 
@@ -70,8 +70,8 @@ pub(crate) async fn execute(kernel: &Kernel, step: &CutStep) -> Result<CutStepRe
         }
         Step::Record(cut) => {
             let ends = cut.ends.iter().map(|end| (end.group_id, (end.term, end.index))).collect();
-            let record = Command::RecordCut(RecordCut { at: UnixMillis(cut.at_ms), ends });
-            kernel.propose(record.encode(kernel.now())).await?;
+            let record = Typed::RecordCut(RecordCut { at: UnixMillis(cut.at_ms), ends });
+            kernel.propose(record.encode(kernel.now())).await??;
             Ok(position(kernel))
         }
     }

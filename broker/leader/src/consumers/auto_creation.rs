@@ -14,15 +14,15 @@ use std::time::Duration;
 use ledgermq_common::{ConsumerGroupName, Term, features};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::{
-    Answer, Command, ConsumerGroupId, ConsumerGroupSettings, ConsumerGroupView, CreateConsumerGroup,
-    ExpireConsumerGroups,
+    ConsumerGroupId, ConsumerGroupSettings, ConsumerGroupView, CreateConsumerGroup, ExpireConsumerGroups,
+    Typed,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Consumers;
 use crate::agreement::Limit;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::reservations::Reservations;
 
 const LOG_TARGET: &str = log_target!("auto_creation");
@@ -77,14 +77,12 @@ impl Consumers {
         let create =
             CreateConsumerGroup { name: name.to_string(), settings: ConsumerGroupSettings::default() };
         let command = if self.kernel.state.feature_level() >= features::GROUP_EXPIRY {
-            Command::AutoCreateConsumerGroup(create)
+            Typed::AutoCreateConsumerGroup(create)
         } else {
-            Command::CreateConsumerGroup(create)
+            Typed::CreateConsumerGroup(create)
         };
-        match self.kernel.propose(command.encode(self.kernel.now())).await? {
-            Answer::ConsumerGroup { .. } => {}
-            other => return Err(unexpected("CreateConsumerGroup", &other)),
-        }
+        self.kernel.propose(command.encode(self.kernel.now())).await??;
+
         self.kernel.state.consumer_group(name.as_str()).ok_or_else(|| {
             let message = format!("consumer group \"{name}\" was deleted meanwhile");
             Refused::new(Code::ConsumerGroupNotFound, message).into()
@@ -125,16 +123,15 @@ pub(crate) async fn expire_idle_groups(consumers: &Consumers) -> Result<(), Ende
         if consumer_groups.is_empty() {
             continue;
         }
-        let command = Command::ExpireConsumerGroups(ExpireConsumerGroups { consumer_groups });
-        match consumers.kernel.propose(command.encode(consumers.kernel.now())).await? {
-            Answer::ConsumerGroupsExpired(names) if names.is_empty() => {}
-            Answer::ConsumerGroupsExpired(names) => tracing::info!(
+        let command = Typed::ExpireConsumerGroups(ExpireConsumerGroups { consumer_groups });
+        let names = consumers.kernel.propose(command.encode(consumers.kernel.now())).await??;
+        if !names.is_empty() {
+            tracing::info!(
                 target: LOG_TARGET,
                 group = %consumers.kernel.name(),
                 consumer_groups = names.join(","),
                 "removed idle consumer groups that held no state (consumer_groups.idle_expiry_s)"
-            ),
-            other => return Err(unexpected("ExpireConsumerGroups", &other)),
+            );
         }
     }
     Ok(())

@@ -3,10 +3,10 @@
 use ledgermq_common::limits::GROUP_DISPLAYED_BYTES_MAX;
 use ledgermq_edge::request::consumption::{self, GroupOptionsPage, ListGroupOptions};
 use ledgermq_edge::request::{Code, GroupResponse, Refused};
-use ledgermq_state::{Answer, Command, ConsumerGroupId, ConsumerGroupView, SetGroupOptions};
+use ledgermq_state::{ConsumerGroupId, ConsumerGroupView, SetGroupOptions, Typed};
 
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 
 const GROUPS_PER_PAGE_MAX: usize = 256;
@@ -31,11 +31,9 @@ pub(crate) async fn set(
     if options == kernel.state.group_options(group.id) {
         return Ok(GroupResponse::Done);
     }
-    let command = Command::SetGroupOptions(SetGroupOptions { consumer_group: group.id, options });
-    match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::ConsumerGroup { .. } => Ok(GroupResponse::Done),
-        other => Err(unexpected("SetGroupOptions", &other)),
-    }
+    let command = Typed::SetGroupOptions(SetGroupOptions { consumer_group: group.id, options });
+    kernel.propose(command.encode(kernel.now())).await??;
+    Ok(GroupResponse::Done)
 }
 
 pub(crate) async fn list(kernel: &Kernel, asked: &ListGroupOptions) -> Result<GroupResponse, Ended> {

@@ -33,8 +33,7 @@ use futures_util::future::join_all;
 use ledgermq_common::Term;
 use ledgermq_edge::request::{Code, Filter, Refused};
 use ledgermq_state::{
-    Answer, ClientHash, Command, ConsumerGroupId, LeftPlaces, OthersWant, SetFilters, StoredMessage,
-    TagFilter, TopicId,
+    ClientHash, ConsumerGroupId, LeftPlaces, OthersWant, SetFilters, StoredMessage, TagFilter, TopicId, Typed,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -44,7 +43,7 @@ use super::Consumers;
 use super::liveness::Liveness;
 use super::wanted::Wanted;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("subscriptions");
 
@@ -579,11 +578,8 @@ pub(crate) async fn record_idle(consumers: &Consumers) -> Result<(), Ended> {
 
 async fn set_filters(kernel: &Kernel, key: Key, filters: Vec<String>) -> Result<(), Ended> {
     let command = SetFilters { consumer_group: key.0, topic: key.1, filters };
-    match kernel.propose(Command::SetFilters(command).encode(kernel.now())).await? {
-        Answer::FiltersSet => Ok(()),
-        Answer::Refused(refusal) => Err(refused(refusal, "").into()),
-        other => Err(unexpected("SetFilters", &other)),
-    }
+    kernel.propose(Typed::SetFilters(command).encode(kernel.now())).await??;
+    Ok(())
 }
 
 fn log(kernel: &Kernel, conflict: &Conflict) {

@@ -1,10 +1,10 @@
 //! Releases the leases of a client that has ended.
 
 use ledgermq_edge::request::GroupResponse;
-use ledgermq_state::{Answer, ClientHash, Command, ConsumerGroupId, ReleaseClient};
+use ledgermq_state::{ClientHash, ConsumerGroupId, ReleaseClient, Typed};
 
 use super::Consumers;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 /// The client has ended: what it holds becomes visible soon, instead of when its leases end.
 pub(crate) async fn terminate(
@@ -17,9 +17,7 @@ pub(crate) async fn terminate(
     consumers.subscriptions.terminated(consumer_group, client);
     let release = ReleaseClient { consumer_group, client };
     let _no_renewals = consumers.liveness.lease_changes().read().await;
-    match consumers.kernel.propose(Command::ReleaseClient(release).encode(consumers.kernel.now())).await? {
-        // Unknown meanwhile: deleted, so nothing is held.
-        Answer::Released(_) | Answer::Refused(_) => Ok(GroupResponse::Done),
-        other => Err(unexpected("ReleaseClient", &other)),
-    }
+    // Unknown meanwhile: deleted, so nothing is held.
+    let _ = consumers.kernel.propose(Typed::ReleaseClient(release).encode(consumers.kernel.now())).await?;
+    Ok(GroupResponse::Done)
 }

@@ -3,10 +3,10 @@
 use ledgermq_common::ConsumerGroupName;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
-use ledgermq_state::{Answer, Command, DeleteConsumerGroup};
+use ledgermq_state::{DeleteConsumerGroup, Typed};
 
 use super::{Coordinator, members};
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership;
 
 /// In an error.
@@ -35,12 +35,9 @@ pub(crate) async fn delete_consumer_group(
         return Ok(wire::DeleteConsumerGroupResponse { deleted: true });
     }
     let command = DeleteConsumerGroup { name: name.to_string() };
-    match coordinator
+    let deleted = coordinator
         .kernel
-        .propose(Command::DeleteConsumerGroup(command).encode(coordinator.kernel.now()))
-        .await?
-    {
-        Answer::Deleted(deleted) => Ok(wire::DeleteConsumerGroupResponse { deleted }),
-        other => Err(unexpected("DeleteConsumerGroup", &other)),
-    }
+        .propose(Typed::DeleteConsumerGroup(command).encode(coordinator.kernel.now()))
+        .await??;
+    Ok(wire::DeleteConsumerGroupResponse { deleted })
 }

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use ledgermq_common::QueueId;
 use ledgermq_edge::request::GroupResponse;
 use ledgermq_edge::request::coordinator::{QueueLocks, TopicQueue};
-use ledgermq_state::{Answer, ClientHash, Command, TopicId, UnlockQueues, UnlockedQueue};
+use ledgermq_state::{ClientHash, TopicId, Typed, UnlockQueues, UnlockedQueue};
 
 use super::{Coordinator, enter_term};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 
 const LOG_TARGET: &str = log_target!("coordinator::locks");
@@ -34,20 +34,18 @@ pub(crate) async fn lock(coordinator: &Coordinator, locks: &QueueLocks) -> Resul
     );
     let outcomes = match &plan.command {
         None => Vec::new(),
-        Some(command) => match coordinator
-            .kernel
-            .propose(Command::LockQueues(command.clone()).encode(coordinator.kernel.now()))
-            .await?
-        {
-            Answer::QueuesLocked(outcomes) => outcomes,
-            other => return Err(unexpected("LockQueues", &other)),
-        },
+        Some(command) => {
+            coordinator
+                .kernel
+                .propose(Typed::LockQueues(command.clone()).encode(coordinator.kernel.now()))
+                .await??
+        }
     };
     if let Some(contest) = &plan.contest {
         // The client must learn which queues it got even if this fails. Its next request proposes it again.
         if let Err(ended) = coordinator
             .kernel
-            .propose(Command::ContestLocks(contest.clone()).encode(coordinator.kernel.now()))
+            .propose(Typed::ContestLocks(contest.clone()).encode(coordinator.kernel.now()))
             .await
         {
             tracing::debug!(
@@ -71,10 +69,8 @@ pub(crate) async fn unlock(kernel: &Kernel, locks: &QueueLocks) -> Result<GroupR
         client: ClientHash::of(&locks.client_id),
         queues: by_id(kernel, locks).into_keys().map(unlocked).collect(),
     };
-    match kernel.propose(Command::UnlockQueues(command).encode(kernel.now())).await? {
-        Answer::QueuesUnlocked(_) => Ok(GroupResponse::Done),
-        other => Err(unexpected("UnlockQueues", &other)),
-    }
+    kernel.propose(Typed::UnlockQueues(command).encode(kernel.now())).await??;
+    Ok(GroupResponse::Done)
 }
 
 /// The queues of the topics that exist, without duplicates.

@@ -21,15 +21,14 @@ use ledgermq_proto::admin::group_member::TopicSubscription as ShownSubscription;
 use ledgermq_proto::peer::{MemberDetails, joined_member};
 use ledgermq_state as state;
 use ledgermq_state::{
-    Answer, ClientHash, Command, ConsumerGroupId, JoinOutcome, JoinedMember, Member, TopicSettings,
-    TopicSubscription,
+    ClientHash, ConsumerGroupId, JoinOutcome, JoinedMember, Member, TopicSettings, TopicSubscription, Typed,
 };
 
 use super::{Coordinator, enter_term, mode};
 use crate::consumers::termination::terminate;
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 
 const EXPIRED_PER_SWEEP_MAX: usize = 1_024;
@@ -52,17 +51,14 @@ pub(crate) async fn join(coordinator: &Coordinator, join: &JoinGroup) -> Result<
         None
     };
     if let Some(command) = coordinator.kernel.state.plan_join(group.id, &member, coordinator.kernel.now()) {
-        match coordinator.kernel.propose(Command::JoinGroup(command).encode(coordinator.kernel.now())).await?
-        {
-            Answer::Joined(JoinOutcome::TooMany) => {
-                let message = format!(
-                    "cannot join consumer group {name}: the limits are {GROUP_MEMBERS_MAX} members in a consumer \
+        let outcome =
+            coordinator.kernel.propose(Typed::JoinGroup(command).encode(coordinator.kernel.now())).await??;
+        if outcome == JoinOutcome::TooMany {
+            let message = format!(
+                "cannot join consumer group {name}: the limits are {GROUP_MEMBERS_MAX} members in a consumer \
                      group and {MEMBERS_BYTES_MAX} bytes for all members in a broker group; stop unused consumers"
-                );
-                return Err(Refused::new(Code::TooManyRequests, message).into());
-            }
-            Answer::Joined(_) => {}
-            other => return Err(unexpected("JoinGroup", &other)),
+            );
+            return Err(Refused::new(Code::TooManyRequests, message).into());
         }
     }
     // Created now, because clients refresh the route of a missing topic only periodically.
@@ -140,10 +136,7 @@ pub(super) async fn expire(kernel: &Kernel) -> Result<(), Ended> {
 
 /// Returns `false` if the member has joined again in the meantime.
 async fn remove(kernel: &Kernel, leave: state::LeaveGroup) -> Result<bool, Ended> {
-    match kernel.propose(Command::LeaveGroup(leave).encode(kernel.now())).await? {
-        Answer::Left(has_left) => Ok(has_left),
-        other => Err(unexpected("LeaveGroup", &other)),
-    }
+    Ok(kernel.propose(Typed::LeaveGroup(leave).encode(kernel.now())).await??)
 }
 
 pub(crate) async fn describe(

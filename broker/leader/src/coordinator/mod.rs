@@ -76,7 +76,7 @@ fn enter_term(coordinator: &Coordinator) {
     let current = coordinator.kernel.term();
     let mut term = coordinator.term.lock();
     if *term != current {
-        coordinator.kernel.state.forget_heard();
+        coordinator.kernel.state.forget_heartbeats();
         coordinator.leases.reset();
         *term = current;
     }

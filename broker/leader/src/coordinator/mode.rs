@@ -21,14 +21,13 @@ use hashbrown::HashMap;
 use ledgermq_common::ConsumerGroupName;
 use ledgermq_common::limits::CLIENT_EXPIRY_MS;
 use ledgermq_edge::request::{Code, Refused};
-use ledgermq_state::Command;
-use ledgermq_state::{Answer, ClientHash, ConsumerGroupId, ConsumerGroupView, GroupMode, ModePlan};
+use ledgermq_state::{ClientHash, ConsumerGroupId, ConsumerGroupView, GroupMode, ModePlan, Typed};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Coordinator;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::long_poll::LongPoll;
 
 const LOG_TARGET: &str = log_target!("coordinator::mode");
@@ -147,11 +146,11 @@ async fn change_to(
     is_leased: bool,
 ) -> Result<bool, Ended> {
     let plan = kernel.state.plan_mode(group.id, wanted, is_leased, kernel.now());
-    let Some(command) = plan.command().map(Command::SetGroupMode) else {
+    let Some(command) = plan.command().map(Typed::SetGroupMode) else {
         return Ok(plan == ModePlan::InForce);
     };
-    match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::GroupMode(mode) if mode == wanted => {
+    match kernel.propose(command.encode(kernel.now())).await?? {
+        mode if mode == wanted => {
             let consumer_group = &group.name;
             tracing::info!(
                 target: LOG_TARGET, group = %kernel.name, consumer_group, ?mode,
@@ -159,8 +158,7 @@ async fn change_to(
             );
             Ok(true)
         }
-        Answer::GroupMode(_) => Ok(false),
-        other => Err(unexpected("SetGroupMode", &other)),
+        _ => Ok(false),
     }
 }
 

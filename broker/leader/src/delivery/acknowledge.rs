@@ -16,13 +16,13 @@ use ledgermq_edge::request::consumption::FindDelivery;
 use ledgermq_edge::request::{Ack, ChangeInvisible, Code, GroupResponse, Refused, topic_not_found};
 use ledgermq_state as state;
 use ledgermq_state::{
-    AckEntry, AckMessages, Answer, ChangeOutcome, Command, ConsumerGroupId, ConsumerGroupView, DeliveryEpoch,
-    DeliveryOutcome, TopicId, TopicView,
+    AckEntry, AckMessages, ChangeOutcome, ConsumerGroupId, ConsumerGroupView, DeliveryEpoch, DeliveryOutcome,
+    TopicId, TopicView, Typed,
 };
 
 use super::Delivery;
 use super::lite::check_lite_topic;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::levels::check_coordinator_level;
 use crate::kernel::{Kernel, leadership, shared_entries};
 
@@ -44,10 +44,9 @@ pub(crate) async fn ack(kernel: &Arc<Kernel>, ack: &Ack) -> Result<GroupResponse
     } else {
         let command =
             AckMessages { consumer_group: subject.consumer_group.id, topic: subject.topic.id, entries };
-        match shared_entries::propose(kernel, &Command::AckMessages(command)).await? {
-            Answer::Acked(outcomes) => outcomes,
-            Answer::Refused(refusal) => return Err(refused(refusal, &subject.topic.name).into()),
-            other => return Err(unexpected("AckMessages", &other)),
+        match shared_entries::propose(kernel, &Typed::AckMessages(command)).await? {
+            Ok(outcomes) => outcomes,
+            Err(refusal) => return Err(refused(refusal, &subject.topic.name).into()),
         }
     }
     .into_iter();
@@ -87,17 +86,16 @@ pub(crate) async fn change_invisible(
         invisible_ms,
     };
     let command = if change.suspend {
-        Command::SuspendDelivery(command)
+        Typed::SuspendDelivery(command)
     } else if delivery.kernel.state.feature_level() >= features::DETACHED_LEASES {
-        Command::DetachLease(command)
+        Typed::DetachLease(command)
     } else {
-        Command::ChangeInvisible(command)
+        Typed::ChangeInvisible(command)
     };
     let _no_renewals = delivery.consumers.liveness().lease_changes().read().await;
     let outcome = match shared_entries::propose(&delivery.kernel, &command).await? {
-        Answer::Changed(outcome) => outcome,
-        Answer::Refused(refusal) => return Err(refused(refusal, &subject.topic.name).into()),
-        other => return Err(unexpected("ChangeInvisible", &other)),
+        Ok(outcome) => outcome,
+        Err(refusal) => return Err(refused(refusal, &subject.topic.name).into()),
     };
     match outcome {
         ChangeOutcome::Changed { renewal, .. } => {

@@ -23,16 +23,16 @@ use ledgermq_common::times::date_of;
 use ledgermq_common::{QueueId, QueueOffset, features};
 use ledgermq_edge::request::{Code, GiveUp, GivenUp, GroupResponse, Refused};
 use ledgermq_state::{
-    AckEntry, AckMessages, Answer, Command, ConsumerGroupId, DeadLetter, DeadLetterReason, DeadLetterRecord,
+    AckEntry, AckMessages, ConsumerGroupId, DeadLetter, DeadLetterReason, DeadLetterRecord, DeadLettered,
     DeliveryEpoch, DeliveryOutcome, DeliveryState, EndedDelivery, GroupMode, IndexEntry, Letter,
-    RedriveDeadLetters, RedrivenLetter, SendBackOutcome, StoredMessage, TopicId,
+    RedriveDeadLetters, RedrivenLetter, SendBackOutcome, StoredMessage, TopicId, Typed,
 };
 use tokio::time::MissedTickBehavior;
 
 use super::Delivery;
 use super::acknowledge::{Subject, not_changed};
 use super::lite::check_lite_topic;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::records::{copy_to_log, letter_at, read_record};
 use crate::kernel::{Kernel, leadership};
 use crate::offsets::send_back;
@@ -160,11 +160,10 @@ async fn give_up(
     let entries: Vec<_> =
         removed.map(|of| AckEntry { queue: of.queue, offset: of.offset, epoch: of.epoch }).collect();
     if !entries.is_empty() {
-        let ack = Command::AckMessages(AckMessages { consumer_group, topic, entries });
-        match kernel.propose(ack.encode(kernel.now())).await? {
-            Answer::Acked(outcomes) if outcomes.len() == deliveries.len() => return Ok(outcomes),
-            Answer::Acked(_) => {}
-            other => return Err(unexpected("AckMessages", &other)),
+        let ack = Typed::AckMessages(AckMessages { consumer_group, topic, entries });
+        let outcomes = kernel.propose(ack.encode(kernel.now())).await??;
+        if outcomes.len() == deliveries.len() {
+            return Ok(outcomes);
         }
     }
     let mut letters = Vec::new();
@@ -180,8 +179,8 @@ async fn give_up(
         return Ok(Vec::new());
     }
     let command = DeadLetter { consumer_group, topic, letters };
-    match kernel.propose(Command::DeadLetter(command).encode(kernel.now())).await? {
-        Answer::DeadLettered { created, outcomes } => {
+    match kernel.propose(Typed::DeadLetter(command).encode(kernel.now())).await? {
+        Ok(DeadLettered { created, outcomes }) => {
             if created {
                 kernel.topics_changed();
             }
@@ -191,8 +190,7 @@ async fn give_up(
             }
             Ok(outcomes)
         }
-        Answer::Refused(refusal) => Err(refused(refusal, &view.name).into()),
-        other => Err(unexpected("DeadLetter", &other)),
+        Err(refusal) => Err(refused(refusal, &view.name).into()),
     }
 }
 
@@ -448,10 +446,9 @@ async fn redrive_by_leases(
         }
     }
     let command = RedriveDeadLetters { consumer_group, letters: letters.clone() };
-    let applied = match kernel.propose(Command::RedriveDeadLetters(command).encode(kernel.now())).await? {
-        Answer::Redriven(applied) => applied,
-        Answer::Refused(refusal) => return Err(refused(refusal, name).into()),
-        other => return Err(unexpected("RedriveDeadLetters", &other)),
+    let applied = match kernel.propose(Typed::RedriveDeadLetters(command).encode(kernel.now())).await? {
+        Ok(applied) => applied,
+        Err(refusal) => return Err(refused(refusal, name).into()),
     };
     outcomes.extend(letters.iter().zip(applied).map(|(of, outcome)| {
         let outcome = match outcome {

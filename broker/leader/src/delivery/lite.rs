@@ -22,8 +22,8 @@ use ledgermq_edge::request::{
 };
 use ledgermq_state as state;
 use ledgermq_state::{
-    Answer, ClientHash, Command, ConsumerGroupId, ExpireLite, LiteAction, LiteStart, MessageType,
-    ReleaseClient, TopicId, TopicView,
+    ClientHash, ConsumerGroupId, ExpireLite, LiteAction, LiteStart, MessageType, ReleaseClient, TopicId,
+    TopicView, Typed,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -31,7 +31,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::Delivery;
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::long_poll::{self, LongPoll};
 
 const LOG_TARGET: &str = log_target!("lite");
@@ -107,15 +107,14 @@ pub(crate) async fn sync(
         },
         lite_topics,
     };
-    match delivery.kernel.propose(Command::SyncLite(command).encode(delivery.kernel.now())).await? {
-        Answer::LiteSynced(synced) => {
+    match delivery.kernel.propose(Typed::SyncLite(command).encode(delivery.kernel.now())).await? {
+        Ok(synced) => {
             if synced.added + synced.removed > 0 {
                 delivery.takeover_notices.forget(consumer_group.id, &context.client_id);
             }
             Ok(GroupResponse::Done)
         }
-        Answer::Refused(refusal) => Err(refused(refusal, sync.topic.as_str()).into()),
-        other => Err(unexpected("SyncLite", &other)),
+        Err(refusal) => Err(refused(refusal, sync.topic.as_str()).into()),
     }
 }
 
@@ -209,10 +208,10 @@ pub(crate) async fn sweep_lite(delivery: Weak<Delivery>) {
         });
         let expired = by_topic.into_iter().flat_map(|(topic, queues)| {
             let parts: Vec<Vec<u32>> = queues.chunks(EXPIRED_PER_ENTRY_MAX).map(<[u32]>::to_vec).collect();
-            parts.into_iter().map(move |queues| Command::ExpireLite(ExpireLite { topic, queues }))
+            parts.into_iter().map(move |queues| Typed::ExpireLite(ExpireLite { topic, queues }))
         });
         let released = gone
-            .map(|(consumer_group, client)| Command::ReleaseClient(ReleaseClient { consumer_group, client }));
+            .map(|(consumer_group, client)| Typed::ReleaseClient(ReleaseClient { consumer_group, client }));
         for command in released.chain(expired).collect::<Vec<_>>() {
             if let Err(ended) = delivery.kernel.propose(command.encode(delivery.kernel.now())).await {
                 tracing::debug!(

@@ -39,8 +39,8 @@ use ledgermq_edge::request::{
 };
 use ledgermq_state as state;
 use ledgermq_state::{
-    Answer, AttemptHash, ClientHash, Command, ConsumerGroupView, Granted, HOLES_OF_QUEUE_MAX, IndexEntry,
-    LeasePlan, QueueChoice, StoredMessage, TopicView,
+    AttemptHash, ClientHash, ConsumerGroupView, Granted, HOLES_OF_QUEUE_MAX, IndexEntry, LeasePlan,
+    QueueChoice, StoredMessage, TopicView, Typed,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -55,7 +55,7 @@ use crate::consumers::subscriptions::{self, Membership, Others};
 use crate::consumers::wanted::{SQL_EXAMINED_MAX, SQL_SKIPPED_MIN, Wanted};
 use crate::coordinator::mode;
 use crate::kernel::delivered::{self, DeliveryInfo, delivered};
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::long_poll::{self, LongPoll};
 use crate::kernel::records::{letter_at, message_bytes, read_record};
 use crate::kernel::waiters::{PollingFull, Waiter};
@@ -528,7 +528,7 @@ impl<'a> Poll<'a> {
     }
 
     async fn lease(&self, plan: LeasePlan) -> Result<Vec<Granted>, Ended> {
-        let command = Command::LeaseMessages(plan.command(
+        let command = Typed::LeaseMessages(plan.command(
             self.client,
             self.request.invisible_ms,
             self.request.auto_renew,
@@ -543,7 +543,7 @@ impl<'a> Poll<'a> {
     /// that is wanted was granted, and dropped otherwise.
     async fn propose_lease(
         &self,
-        command: Command,
+        command: Typed<Vec<Granted>>,
         wanted: usize,
         settle: impl FnOnce() + Send + 'static,
     ) -> Result<Vec<Granted>, Ended> {
@@ -551,23 +551,20 @@ impl<'a> Poll<'a> {
         let (subscription, arrivals) = (self.subscription(), Arc::clone(&self.delivery.arrivals));
         shared_entries::submit_lease(&self.delivery.kernel, &command, move |kernel, result| {
             // What is planned and was not granted may be planned for others from here on.
-            if matches!(&result, Ok(Answer::Leased(granted)) if granted.len() == wanted) {
+            if matches!(&result, Ok(Ok(granted)) if granted.len() == wanted) {
                 settle();
             } else {
                 drop(settle);
             }
             // The receiver may go in this very moment.
-            let _ = answer.send(result.map(|answer| match answer {
-                Answer::Leased(granted) => {
-                    Ok(UnclaimedLeases::new(Arc::clone(kernel), arrivals, subscription, granted))
-                }
-                other => Err(other),
+            let _ = answer.send(result.map(|granted| {
+                granted
+                    .map(|granted| UnclaimedLeases::new(Arc::clone(kernel), arrivals, subscription, granted))
             }));
         });
         match answered.await.map_err(|_| NotExecuted::Stopping)?? {
             Ok(unclaimed) => Ok(unclaimed.claim()),
-            Err(Answer::Refused(refusal)) => Err(refused(refusal, self.request.topic.as_str()).into()),
-            Err(other) => Err(unexpected("LeaseMessages", &other)),
+            Err(refusal) => Err(refused(refusal, self.request.topic.as_str()).into()),
         }
     }
 

@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::request::{Arrival, Fate};
-use ledgermq_state::{ChangeInvisible, Command, ConsumerGroupId, DeliveryEpoch, Granted, TopicId};
+use ledgermq_state::{
+    ChangeInvisible, ChangeOutcome, ConsumerGroupId, DeliveryEpoch, Granted, TopicId, Typed,
+};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -132,7 +134,7 @@ async fn release_unseen(
     let releasable =
         arrivals.release(deliveries.iter().map(|delivery| (delivery.epoch, delivery.transmission)));
     for (delivery, _) in deliveries.iter().zip(releasable).filter(|(_, is_releasable)| *is_releasable) {
-        if !propose_release(kernel, Command::SuspendDelivery(change(subscription, delivery, 0))).await {
+        if !propose_release(kernel, Typed::SuspendDelivery(change(subscription, delivery, 0))).await {
             return;
         }
     }
@@ -164,7 +166,7 @@ async fn release_after_backoff(
         let group = delivery.kernel.state.consumer_group_by_id(subscription.consumer_group);
         let wait_ms = group.map_or(0, |group| group.settings.backoff.delay_ms(lease.attempt));
         let change = change(subscription, sent, wait_ms.min(left_ms));
-        if !propose_release(&delivery.kernel, Command::ChangeInvisible(change)).await {
+        if !propose_release(&delivery.kernel, Typed::ChangeInvisible(change)).await {
             return;
         }
     }
@@ -182,7 +184,7 @@ fn change(subscription: SubscriptionKey, delivery: &SentDelivery, invisible_ms: 
 }
 
 /// Returns false if this replica can no longer propose.
-async fn propose_release(kernel: &Kernel, command: Command) -> bool {
+async fn propose_release(kernel: &Kernel, command: Typed<ChangeOutcome>) -> bool {
     let given = kernel.propose(command.encode(kernel.now())).await;
     if let Err(ended) = &given {
         tracing::debug!(

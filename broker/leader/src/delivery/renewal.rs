@@ -22,7 +22,7 @@ use std::time::Duration;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_edge::request::GroupResponse;
 use ledgermq_edge::request::validate::AUTO_RENEW_LEASE_MS;
-use ledgermq_state::{Command, ExtendLeases, LeaseExtension, RenewableLease};
+use ledgermq_state::{ExtendLeases, LeaseExtension, RenewableLease, Typed};
 use tokio::time::MissedTickBehavior;
 
 use super::Delivery;
@@ -146,8 +146,8 @@ async fn renew_due(delivery: &Delivery, ahead_ms: u64, begun: UnixMillis) -> Res
         })
         .collect();
     for batch in extensions.chunks(EXTENSIONS_MAX) {
-        let command = Command::ExtendLeases(ExtendLeases { extensions: batch.to_vec() });
-        delivery.kernel.propose(command.encode(delivery.kernel.now())).await?;
+        let command = Typed::ExtendLeases(ExtendLeases { extensions: batch.to_vec() });
+        delivery.kernel.propose(command.encode(delivery.kernel.now())).await??;
     }
     Ok(())
 }

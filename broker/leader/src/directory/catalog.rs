@@ -10,13 +10,14 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::catalog_operation::{Change, CreatePart, DeleteRecords, Kind};
 use ledgermq_proto::admin::catalog_result::QueueStart;
 use ledgermq_state::{
-    Answer, CATALOG_TOPICS_MAX, CatalogChange, CatalogEntry, CatalogId, CatalogTopic, ChangeCatalog, Command,
-    CreateConfiguredTopic, ExpireMessages, ExpiryCause, TopicId, TopicPart, TopicPlan, TopicSettings,
+    CATALOG_TOPICS_MAX, CatalogChange, CatalogEntry, CatalogId, CatalogTopic, ChangeCatalog,
+    CreateConfiguredTopic, ExpireMessages, ExpiryCause, TopicId, TopicPart, TopicPlan, TopicResult,
+    TopicSettings, Typed,
 };
 
 use super::DirectoryHost;
 use crate::consumers::subscriptions::announced;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::leadership::barrier;
 use crate::kernel::{Kernel, levels};
 use crate::topics::{audit_topic, topic_config};
@@ -104,15 +105,14 @@ async fn change(kernel: &Kernel, wanted: &[Change]) -> Result<(), Ended> {
     if changes.is_empty() {
         return Ok(());
     }
-    match kernel.propose(Command::ChangeCatalog(ChangeCatalog { changes }).encode(kernel.now())).await? {
-        Answer::ConfigSet(true) => Ok(()),
-        Answer::ConfigSet(false) => {
+    match kernel.propose(Typed::ChangeCatalog(ChangeCatalog { changes }).encode(kernel.now())).await?? {
+        true => Ok(()),
+        false => {
             let why = format!(
                 "the partition catalog has reached its limit of {CATALOG_TOPICS_MAX} topics; delete unused topics"
             );
             Err(Refused::new(Code::PreconditionFailed, why).into())
         }
-        other => Err(unexpected("ChangeCatalog", &other)),
     }
 }
 
@@ -155,14 +155,10 @@ async fn create_part(directory: &DirectoryHost, create: &CreatePart) -> Result<(
     }
     let settings = TopicSettings::normal(queues);
     let command =
-        Command::CreateConfiguredTopic(CreateConfiguredTopic { name: name.to_string(), settings, config });
-    match directory.kernel.propose(command.encode(directory.kernel.now())).await? {
-        Answer::Topic { id, .. } => {
-            directory.kernel.topics_changed();
-            announced::expected_is_there(&directory.consumers, name.as_str(), id).await
-        }
-        other => Err(unexpected("CreateConfiguredTopic", &other)),
-    }
+        Typed::CreateConfiguredTopic(CreateConfiguredTopic { name: name.to_string(), settings, config });
+    let TopicResult { id, .. } = directory.kernel.propose(command.encode(directory.kernel.now())).await??;
+    directory.kernel.topics_changed();
+    announced::expected_is_there(&directory.consumers, name.as_str(), id).await
 }
 
 /// Raises the first offset of queues, as retention does.
@@ -185,7 +181,7 @@ async fn delete_records(kernel: &Kernel, delete: &DeleteRecords) -> Result<Vec<Q
         );
         return Err(Refused::new(Code::PreconditionFailed, why).into());
     }
-    let command = Command::ExpireMessages(ExpireMessages {
+    let command = Typed::ExpireMessages(ExpireMessages {
         topic: topic.id,
         stored_before: kernel.now(),
         cause: ExpiryCause::Request,
@@ -193,9 +189,8 @@ async fn delete_records(kernel: &Kernel, delete: &DeleteRecords) -> Result<Vec<Q
         queues: wanted.iter().flatten().copied().collect(),
     });
     match kernel.propose_on_full_disk(command.encode(kernel.now())).await? {
-        Answer::Expired { .. } => {}
-        Answer::Refused(refusal) => return Err(refused(refusal, &topic.name).into()),
-        other => return Err(unexpected("ExpireMessages", &other)),
+        Ok(_) => {}
+        Err(refusal) => return Err(refused(refusal, &topic.name).into()),
     }
     let ranges = kernel.state.queue_ranges(topic.id).ok_or_else(|| topic_not_found(&topic.name))?;
     let start = |queue: QueueId| ranges.get(queue.get() as usize).map(|range| range.start);

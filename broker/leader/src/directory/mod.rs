@@ -13,13 +13,11 @@ use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::directory_operation::{Begin, Complete, Kind};
 use ledgermq_state::command::{BeginOperation, CompleteOperation, GroupList, GroupRecord, Subject};
-use ledgermq_state::{
-    Answer, BrokerState, CatalogId, Command, ConsumerGroupId, OPEN_OPERATIONS_MAX, OpenOperation,
-};
+use ledgermq_state::{BrokerState, CatalogId, ConsumerGroupId, OPEN_OPERATIONS_MAX, OpenOperation, Typed};
 
 use crate::consumers::Consumers;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::topics::Topics;
 
 const OPERATIONS_PER_PAGE: usize = 16;
@@ -74,7 +72,7 @@ pub(crate) async fn execute(
             let groups = groups.iter().cloned().map(record).collect();
             let list = GroupList { revision: *revision, groups, imported: *imported };
             // Adding a broker group is a way out of a full disk.
-            propose(kernel, Command::SetGroups(list), true).await?;
+            propose(kernel, Typed::SetGroups(list), true).await?;
             Ok(page(&kernel.state, &[]))
         }
         Some(Kind::DescribeParts(of)) => {
@@ -121,7 +119,7 @@ async fn begin(kernel: &Kernel, begin: &Begin) -> Result<wire::DirectoryPage, En
     let Begin { subject, version, revision, plan, frees_space } = begin.clone();
     let subject = read_subject(subject.unwrap_or_default());
     let command = BeginOperation { subject, version: LogIndex(version), revision, plan };
-    propose(kernel, Command::BeginOperation(command), frees_space).await?;
+    propose(kernel, Typed::BeginOperation(command), frees_space).await?;
     Ok(page(&kernel.state, begin.subject.as_slice()))
 }
 
@@ -132,25 +130,24 @@ async fn complete(kernel: &Kernel, complete: &Complete) -> Result<wire::Director
         error: complete.error.chars().take(ERROR_CHARS_MAX).collect(),
         newest_seen: complete.newest_seen,
     };
-    propose(kernel, Command::CompleteOperation(command), true).await?;
+    propose(kernel, Typed::CompleteOperation(command), true).await?;
     let error = kernel.state.operation_failure(complete.id).unwrap_or_default();
     Ok(wire::DirectoryPage { error, ..page(&kernel.state, complete.subject.as_slice()) })
 }
 
-async fn propose(kernel: &Kernel, command: Command, uses_reserve: bool) -> Result<(), Ended> {
+async fn propose(kernel: &Kernel, command: Typed<bool>, uses_reserve: bool) -> Result<(), Ended> {
     if !uses_reserve {
         kernel.check_room_for_little()?;
     }
-    match kernel.propose_on_full_disk(command.encode(kernel.now())).await? {
-        Answer::ConfigSet(true) => Ok(()),
-        Answer::ConfigSet(false) => {
+    match kernel.propose_on_full_disk(command.encode(kernel.now())).await?? {
+        true => Ok(()),
+        false => {
             let why = format!(
                 "the limit of {OPEN_OPERATIONS_MAX} unfinished changes of topics and consumer groups is reached; \
                  retry, and run `ledgermq doctor` if this persists"
             );
             Err(Refused::new(Code::TooManyRequests, why).into())
         }
-        other => Err(unexpected("a directory command", &other)),
     }
 }
 

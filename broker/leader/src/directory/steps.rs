@@ -4,7 +4,7 @@ use ledgermq_common::features;
 use ledgermq_edge::request::GroupResponse;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
-use ledgermq_state::Command;
+use ledgermq_state::Typed;
 use ledgermq_state::command::{Fence, OperationStep};
 
 use super::read_subject;
@@ -28,8 +28,9 @@ pub(crate) async fn execute(
         let response = scope(fence.clone(), request).await;
         // A step that had nothing to change must still exclude the earlier ones.
         if response.is_ok() && position() < (operation, step) {
-            let empty = Command::OperationStep(OperationStep { fence: fence.clone(), command: None });
-            kernel.propose_on_full_disk(empty.encode(kernel.now())).await?;
+            let empty = Typed::OperationStep(OperationStep { fence: fence.clone(), command: None });
+            // The position of the fence tells whether the step counts.
+            let _ = kernel.propose_on_full_disk(empty.encode(kernel.now())).await?;
         }
         kernel.topics_changed();
         if position() <= (operation, step) {

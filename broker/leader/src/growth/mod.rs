@@ -38,9 +38,9 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::growth_step::{Prepare, Step};
 use ledgermq_state::{
-    Answer, CloseGeneration, Command, ConsumerGroupId, CreateTopic, DrainCandidate, DrainGeneration,
-    Generation, Growth, JoinTopic, MessageType, OpenGeneration, PrepareGeneration, SetTopicRetention,
-    TopicId, TopicSettings, TopicView, UpdateTopic,
+    CloseGeneration, ConsumerGroupId, CreateTopic, DrainCandidate, DrainGeneration, Generation, Growth,
+    JoinTopic, MessageType, OpenGeneration, PrepareGeneration, SetTopicRetention, TopicId, TopicSettings,
+    TopicView, Typed, UpdateTopic,
 };
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -48,7 +48,7 @@ use tokio::time::Instant;
 use crate::consumers::Consumers;
 use crate::defects::{self, Defect};
 use crate::delivery::Delivery;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::leadership::barrier;
 use crate::kernel::{Kernel, levels};
 use crate::topics::topic_config;
@@ -187,11 +187,11 @@ async fn drive(kernel: &Kernel, edge: &Edge, growth: &Growth) -> Result<(), Step
         .await?;
         in_all(&|_| Step::Close(growth.current.get())).await?;
         let close = CloseGeneration { topic: growth.topic, generation: growth.current };
-        step_here(kernel, Command::CloseGeneration(close)).await?;
+        step_here(kernel, Typed::CloseGeneration(close)).await?;
     }
     in_all(&|_| Step::Open(growth.next.get())).await?;
     let open = OpenGeneration { topic: growth.topic, generation: growth.next };
-    step_here(kernel, Command::OpenGeneration(open)).await?;
+    step_here(kernel, Typed::OpenGeneration(open)).await?;
     tracing::info!(
         target: LOG_TARGET, group = %kernel.name, topic = growth.name, generation = growth.next.get(),
         "finished resizing a topic"
@@ -199,15 +199,10 @@ async fn drive(kernel: &Kernel, edge: &Edge, growth: &Growth) -> Result<(), Step
     Ok(())
 }
 
-async fn step_here(kernel: &Kernel, command: Command) -> Result<(), Ended> {
-    match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::Generation(_) => {
-            kernel.topics_changed();
-            Ok(())
-        }
-        Answer::Refused(refusal) => Err(refused(refusal, "").into()),
-        other => Err(unexpected("a step of a topic resize", &other)),
-    }
+async fn step_here(kernel: &Kernel, command: Typed<Generation>) -> Result<(), Ended> {
+    kernel.propose(command.encode(kernel.now())).await??;
+    kernel.topics_changed();
+    Ok(())
 }
 
 /// The step names the topic by its number, so that it never meets another topic of the same name.
@@ -237,8 +232,8 @@ async fn drain(kernel: &Kernel, edge: &Edge, candidate: &DrainCandidate) {
         generation: candidate.generation,
         resets: candidate.resets,
     };
-    match kernel.propose(Command::DrainGeneration(command).encode(kernel.now())).await {
-        Ok(Answer::Drained(true)) => tracing::info!(
+    match kernel.propose(Typed::DrainGeneration(command).encode(kernel.now())).await {
+        Ok(Ok(true)) => tracing::info!(
             target: LOG_TARGET,
             group = %kernel.name,
             topic = candidate.topic_name,
@@ -355,7 +350,7 @@ pub(crate) async fn begin(
             former,
             layout: Arc::new(layout),
         };
-        step_here(&resizer.kernel, Command::PrepareGeneration(prepare)).await?;
+        step_here(&resizer.kernel, Typed::PrepareGeneration(prepare)).await?;
         resizer.began.notify_one();
     }
     describe(&resizer.kernel, &request.topic)
@@ -385,7 +380,7 @@ pub(crate) async fn change_layout(
         let (generation, queues) = (Generation(current.get().saturating_add(1)), topic.settings.queues);
         step_here(
             &resizer.kernel,
-            Command::PrepareGeneration(PrepareGeneration {
+            Typed::PrepareGeneration(PrepareGeneration {
                 topic: topic.id,
                 generation,
                 queues,
@@ -413,16 +408,11 @@ pub(crate) async fn join(kernel: &Kernel, request: &wire::JoinTopic) -> Result<w
         generation: Generation(request.generation),
         layout: read_layout("layout", &request.layout)?,
     };
-    let topic = match kernel.propose(Command::JoinTopic(join).encode(kernel.now())).await? {
-        Answer::Topic { id, .. } => id,
-        other => return Err(unexpected("JoinTopic", &other)),
-    };
+    let topic = kernel.propose(Typed::JoinTopic(join).encode(kernel.now())).await??.id;
     kernel.topics_changed();
     let retention = SetTopicRetention { topic, retention_ms: request.retention_ms };
-    match kernel.propose(Command::SetTopicRetention(retention).encode(kernel.now())).await? {
-        Answer::RetentionSet => describe(kernel, &request.topic),
-        other => Err(unexpected("SetTopicRetention", &other)),
-    }
+    kernel.propose(Typed::SetTopicRetention(retention).encode(kernel.now())).await??;
+    describe(kernel, &request.topic)
 }
 
 pub(crate) fn describe(kernel: &Kernel, topic: &str) -> Result<wire::GrowthState, Ended> {
@@ -445,7 +435,7 @@ fn state_of(kernel: &Kernel, topic: &TopicView) -> wire::GrowthState {
 pub(crate) async fn step(kernel: &Kernel, request: &wire::GrowthStep) -> Result<wire::GrowthState, Ended> {
     let topic = TopicId(request.topic_id);
     let command = match &request.step {
-        Some(Step::Prepare(prepare)) => Command::PrepareGeneration(PrepareGeneration {
+        Some(Step::Prepare(prepare)) => Typed::PrepareGeneration(PrepareGeneration {
             topic,
             generation: Generation(prepare.generation),
             queues: prepare.queues.max(kernel.state.topic_by_id(topic).map_or(0, |of| of.settings.queues)),
@@ -453,10 +443,10 @@ pub(crate) async fn step(kernel: &Kernel, request: &wire::GrowthStep) -> Result<
             layout: read_layout("layout", &prepare.layout)?,
         }),
         Some(Step::Close(generation)) => {
-            Command::CloseGeneration(CloseGeneration { topic, generation: Generation(*generation) })
+            Typed::CloseGeneration(CloseGeneration { topic, generation: Generation(*generation) })
         }
         Some(Step::Open(generation)) => {
-            Command::OpenGeneration(OpenGeneration { topic, generation: Generation(*generation) })
+            Typed::OpenGeneration(OpenGeneration { topic, generation: Generation(*generation) })
         }
         None => return Err(bad("step is missing or of a kind this node does not know".to_owned())),
     };
@@ -482,11 +472,10 @@ pub(crate) async fn set_queues(kernel: &Kernel, request: &wire::SetTopicQueues) 
     let topic = topic_of(kernel, &request.topic)?;
     let settings = TopicSettings { queues: request.queues, ..topic.settings };
     if settings != topic.settings {
-        let command = Command::UpdateTopic(UpdateTopic { name: topic.name.clone(), settings });
+        let command = Typed::UpdateTopic(UpdateTopic { name: topic.name.clone(), settings });
         match kernel.propose(command.encode(kernel.now())).await? {
-            Answer::Topic { .. } => kernel.topics_changed(),
-            Answer::Refused(refusal) => return Err(refused(refusal, &topic.name).into()),
-            other => return Err(unexpected("UpdateTopic", &other)),
+            Ok(_) => kernel.topics_changed(),
+            Err(refusal) => return Err(refused(refusal, &topic.name).into()),
         }
     }
     Ok(request.queues)

@@ -13,7 +13,7 @@ use ledgermq_edge::Edge;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
-use ledgermq_state::{Command, Generation, HoldCandidate, HoldMessageGroups, OrderKey};
+use ledgermq_state::{Generation, HoldCandidate, HoldMessageGroups, OrderKey, Typed};
 use tokio::time::sleep;
 
 use super::{IDLE_LOOK_AGAIN, Resizer, StepFailed, not_understood, operate, topic_of};
@@ -81,7 +81,11 @@ async fn hold_only_undrained(resizer: &Resizer, edge: &Edge, of: &HoldCandidate)
         }
     }
     if !resizer.kernel.state.is_held(&command) {
-        resizer.kernel.propose(Command::HoldMessageGroups(command).encode(resizer.kernel.now())).await?;
+        resizer
+            .kernel
+            .propose(Typed::HoldMessageGroups(command).encode(resizer.kernel.now()))
+            .await?
+            .map_err(Ended::from)?;
     }
     Ok(())
 }

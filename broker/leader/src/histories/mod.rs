@@ -14,7 +14,7 @@ use ledgermq_edge::request::CallContext;
 use ledgermq_edge::request::records::{Seek, SeekTarget};
 use ledgermq_edge::request::topology::{GroupView, home_of};
 use ledgermq_state::command::FollowHistory;
-use ledgermq_state::{CatalogId, Command};
+use ledgermq_state::{CatalogId, Typed};
 
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
@@ -79,7 +79,7 @@ async fn follow(follower: &HistoryFollower, edge: &Edge, group: &GroupView) -> R
     };
     mqtt::backlogs::follow_history(&follower.mqtt, edge, &group.name, from).await?;
     let command = |to, ends| {
-        Command::FollowHistory(FollowHistory { group: group.id.get(), from, to, ends })
+        Typed::FollowHistory(FollowHistory { group: group.id.get(), from, to, ends })
             .encode(follower.kernel.now())
     };
     let mut first = CatalogId(0);
@@ -107,9 +107,9 @@ async fn follow(follower: &HistoryFollower, edge: &Edge, group: &GroupView) -> R
                 let Some(end) = found.history_end() else { break 'pages };
                 ends.insert(*partition, end.get() + u64::from(defects::is_active(Defect::OffsetPastHistory)));
             }
-            follower.kernel.propose(command(from, ends)).await?;
+            follower.kernel.propose(command(from, ends)).await??;
         }
     }
-    follower.kernel.propose(command(history, BTreeMap::new())).await?;
+    follower.kernel.propose(command(history, BTreeMap::new())).await??;
     Ok(())
 }

@@ -78,7 +78,7 @@ impl HostedGroup {
     /// Proposes a command the leader's clock has stamped, and reads the answer of apply. A command that
     /// needs a higher feature level than the group has is rejected before it reaches the log.
     pub async fn propose(&self, command: Bytes) -> Result<Answer, Ended> {
-        self.kernel.propose(command).await
+        self.kernel.propose_encoded(command).await
     }
 
     /// Changes value when a topic was created or deleted here. All such changes pass the leader,

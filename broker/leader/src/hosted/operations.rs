@@ -25,9 +25,9 @@ use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::reset_offsets_request::To;
 use ledgermq_proto::admin::{self as wire, retry_policy, set_consumer_group_request};
 use ledgermq_state::{
-    Answer, Backoff, Command, ConsumerGroupId, ConsumerGroupSettings, CreateConsumerGroup, GroupAttributes,
-    GroupMode, Member, MessageType, PRIORITY_FACTOR_MAX, Pinned, ResetId, SetGroupAttributes, SetLiteTopic,
-    SetPops, SetTopicRetention, TopicView, UpdateConsumerGroup,
+    Backoff, ConsumerGroupId, ConsumerGroupSettings, CreateConsumerGroup, GroupAttributes, GroupMode, Member,
+    MessageType, PRIORITY_FACTOR_MAX, Pinned, ResetId, SetGroupAttributes, SetLiteTopic, SetPops,
+    SetTopicRetention, TopicView, Typed, UpdateConsumerGroup,
 };
 
 use super::HostedGroup;
@@ -37,7 +37,7 @@ use crate::delivery::dead_letters::{self, ReadLetter};
 use crate::growth::{self, undrained};
 use crate::inspect::why::why;
 use crate::inspect::{self, trace};
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::levels;
 use crate::messages::{message_find, message_query};
 use crate::offsets::pull::{self, ResetTo};
@@ -320,23 +320,17 @@ async fn set_consumer_group(
     let before = known.as_ref().map(|view| hosted.kernel.state.group_attributes(view.id)).unwrap_or_default();
     let attributes = attributes_of(before.clone(), request)?;
     let command = if known.is_some() {
-        Command::UpdateConsumerGroup(UpdateConsumerGroup { name: name.to_string(), settings })
+        Typed::UpdateConsumerGroup(UpdateConsumerGroup { name: name.to_string(), settings })
     } else {
-        Command::CreateConsumerGroup(CreateConsumerGroup { name: name.to_string(), settings })
+        Typed::CreateConsumerGroup(CreateConsumerGroup { name: name.to_string(), settings })
     };
-    let id = match hosted.kernel.propose(command.encode(hosted.kernel.now())).await? {
-        Answer::ConsumerGroup { id, .. } => id,
-        other => return Err(unexpected("SetConsumerGroup", &other)),
-    };
+    let id = hosted.kernel.propose(command.encode(hosted.kernel.now())).await??.id;
     let attributes = (attributes != before)
-        .then(|| Command::SetGroupAttributes(SetGroupAttributes { consumer_group: id, attributes }));
+        .then(|| Typed::SetGroupAttributes(SetGroupAttributes { consumer_group: id, attributes }));
     let pops = request.pops.filter(|pops| *pops != hosted.kernel.state.pops(id));
-    let pops = pops.map(|pops| Command::SetPops(SetPops { consumer_group: id, pops }));
+    let pops = pops.map(|pops| Typed::SetPops(SetPops { consumer_group: id, pops }));
     for command in attributes.into_iter().chain(pops) {
-        match hosted.kernel.propose(command.encode(hosted.kernel.now())).await? {
-            Answer::ConsumerGroup { .. } => {}
-            other => return Err(unexpected("SetConsumerGroup", &other)),
-        }
+        hosted.kernel.propose(command.encode(hosted.kernel.now())).await??;
     }
     Ok(show_consumer_group(hosted, &name))
 }
@@ -433,10 +427,8 @@ async fn set_lite_topic(
         )));
     }
     let command = SetLiteTopic { topic: topic.id, expire_after_ms: u64::from(minutes) * 60_000 };
-    match hosted.kernel.propose(Command::SetLiteTopic(command).encode(hosted.kernel.now())).await? {
-        Answer::Topic { .. } => Ok(wire::SetLiteTopicResponse {}),
-        other => Err(unexpected("SetLiteTopic", &other)),
-    }
+    hosted.kernel.propose(Typed::SetLiteTopic(command).encode(hosted.kernel.now())).await??;
+    Ok(wire::SetLiteTopicResponse {})
 }
 
 fn backoff_of(backoff: &set_consumer_group_request::Backoff) -> Result<Backoff, Ended> {
@@ -655,14 +647,11 @@ async fn set_topic_retention(
     }
     let topic = hosted.kernel.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
     let command = SetTopicRetention { topic: topic.id, retention_ms: request.retention_ms };
-    match hosted
+    hosted
         .kernel
-        .propose_on_full_disk(Command::SetTopicRetention(command).encode(hosted.kernel.now()))
-        .await?
-    {
-        Answer::RetentionSet => show_retention(hosted, &request.topic),
-        other => Err(unexpected("SetTopicRetention", &other)),
-    }
+        .propose_on_full_disk(Typed::SetTopicRetention(command).encode(hosted.kernel.now()))
+        .await??;
+    show_retention(hosted, &request.topic)
 }
 
 fn show_retention(hosted: &HostedGroup, topic: &str) -> Result<wire::RetentionPart, Ended> {

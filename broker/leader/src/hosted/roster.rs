@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 
 use ledgermq_broker_config::{GROUP_MEMBERS_MAX, NodeEntry};
 use ledgermq_edge::request::{Code, Refused};
-use ledgermq_state::{Answer, Command, Roster, RosterNode};
+use ledgermq_state::{Roster, RosterNode, Typed};
 
 use super::HostedGroup;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::levels::check_roster_level;
 
 #[derive(Debug, Clone)]
@@ -101,13 +101,12 @@ pub fn of_nodes<'a>(version: u64, nodes: impl Iterator<Item = &'a NodeEntry>) ->
 pub async fn set(hosted: &HostedGroup, roster: Roster) -> Result<(), Ended> {
     check_level(hosted)?;
     // A node with a larger disk is a way out of a full one.
-    match hosted.kernel.propose_on_full_disk(Command::SetRoster(roster).encode(hosted.kernel.now())).await? {
-        Answer::RosterSet(true) => Ok(()),
-        Answer::RosterSet(false) => {
+    match hosted.kernel.propose_on_full_disk(Typed::SetRoster(roster).encode(hosted.kernel.now())).await?? {
+        true => Ok(()),
+        false => {
             let why = format!("the members of {} were changed concurrently; retry", hosted.kernel.name);
             Err(Refused::new(Code::PreconditionFailed, why).into())
         }
-        other => Err(unexpected("SetRoster", &other)),
     }
 }
 

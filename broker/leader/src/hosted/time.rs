@@ -4,13 +4,13 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use ledgermq_common::{FeatureLevel, features};
-use ledgermq_state::{Answer, Command, RaiseFeatureLevel, RewindTime};
+use ledgermq_state::{RaiseFeatureLevel, RewindTime, Typed};
 use tokio::time::{Instant, sleep};
 
 use super::HostedGroup;
 use crate::agreement::Verdict;
 use crate::defects::{self, Defect};
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("agreement::replica");
 /// A time before the whole retained log is more likely a clock that is not set yet than the correct one.
@@ -23,11 +23,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 impl HostedGroup {
     /// To a level that every member knows. Answers the one the group has then.
     pub async fn raise_feature_level(&self, level: FeatureLevel) -> Result<FeatureLevel, Ended> {
-        let raise = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
-        match self.kernel.propose(raise.encode(self.kernel.now())).await? {
-            Answer::FeatureLevel(level) => self.rewind_time(false).await.map(|()| level),
-            other => Err(unexpected("RaiseFeatureLevel", &other)),
-        }
+        let raise = Typed::RaiseFeatureLevel(RaiseFeatureLevel { level });
+        let level = self.kernel.propose(raise.encode(self.kernel.now())).await??;
+        self.rewind_time(false).await.map(|()| level)
     }
 
     /// Sets the log time back to the time of the majority. `is_overdue` overcomes the doubt about a very early one.
@@ -43,17 +41,13 @@ impl HostedGroup {
         if to < self.kernel.state.earliest_log_time() && !is_overdue {
             return Ok(());
         }
-        match self.kernel.propose_on_full_disk(Command::RewindTime(RewindTime { to }).encode(to)).await? {
-            Answer::ConfigSet(_) => {
-                tracing::warn!(
-                    target: LOG_TARGET, group = %self.kernel.name, lead_ms,
-                    "the log time was ahead of the clocks; set it back"
-                );
-                self.timers.reschedule();
-                Ok(())
-            }
-            other => Err(unexpected("RewindTime", &other)),
-        }
+        self.kernel.propose_on_full_disk(Typed::RewindTime(RewindTime { to }).encode(to)).await??;
+        tracing::warn!(
+            target: LOG_TARGET, group = %self.kernel.name, lead_ms,
+            "the log time was ahead of the clocks; set it back"
+        );
+        self.timers.reschedule();
+        Ok(())
     }
 }
 

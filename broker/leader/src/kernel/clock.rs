@@ -6,11 +6,11 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::features;
 use ledgermq_common::pauses::{PAUSE_MS_MIN, Pauses, total_ms};
 use ledgermq_edge::request::{Code, NotExecuted, Refused};
-use ledgermq_state::{Answer, Command, RecordPauses};
+use ledgermq_state::{RecordPauses, Typed};
 use tokio::time::{Instant, timeout_at};
 
 use super::Kernel;
-use super::errors::{Ended, unexpected};
+use super::errors::Ended;
 use super::settings::RetentionSettings;
 use crate::agreement::{self, Confidence, Limit, OFFSET_MS_MAX};
 
@@ -84,11 +84,9 @@ impl Kernel {
         {
             return Ok(());
         }
-        let command = Command::RecordPauses(RecordPauses { lengths_ms: pauses.lengths_ms() });
-        match self.propose_on_full_disk(command.encode(pauses.now())).await? {
-            Answer::ConfigSet(_) => Ok(()),
-            other => Err(unexpected("RecordPauses", &other)),
-        }
+        let command = Typed::RecordPauses(RecordPauses { lengths_ms: pauses.lengths_ms() });
+        self.propose_on_full_disk(command.encode(pauses.now())).await??;
+        Ok(())
     }
 
     /// For what apply expires by the log time alone: that waits while a pause is recent.

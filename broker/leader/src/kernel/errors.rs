@@ -4,7 +4,7 @@ use ledgermq_access::Refusal as AccessRefusal;
 use ledgermq_common::QueueId;
 use ledgermq_common::names::excerpt;
 use ledgermq_edge::request::{Code, GroupResponse, NotExecuted, Refused, topic_not_found};
-use ledgermq_state::{Answer, Refusal, TopicView};
+use ledgermq_state::{Refusal, TopicView};
 
 /// A request ended without what it asked for.
 #[derive(Debug, Clone)]
@@ -77,12 +77,11 @@ pub(crate) fn refused(refusal: Refusal, topic: &str) -> Refused {
     }
 }
 
-pub(crate) fn unexpected(command: &str, answer: &Answer) -> Ended {
-    if let Answer::Refused(refusal) = answer {
-        return refused(*refusal, "").into();
+/// For a command that names no topic, or whose topic the caller has just found.
+impl From<Refusal> for Ended {
+    fn from(refusal: Refusal) -> Self {
+        refused(refusal, "").into()
     }
-    Refused::new(Code::InternalServerError, format!("{command} returned the result of another command"))
-        .into()
 }
 
 /// A duplicate is acknowledged only if its original was or can still be delivered.

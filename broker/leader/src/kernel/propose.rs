@@ -5,22 +5,42 @@ use ledgermq_common::PhysicalOffset;
 use ledgermq_common::limits::COMMAND_BYTES_MAX;
 use ledgermq_edge::request::{CallContext, Code, NotExecuted, Refused};
 use ledgermq_raft_store::ProposeError;
-use ledgermq_state::{Answer, Command, ReleaseLog};
+use ledgermq_state::{Answer, Proposal, Refusal, ReleaseLog, ResultOf, Typed};
 
 use super::append_room::Permit;
 use super::errors::Ended;
 use super::{Kernel, fence};
 
+/// The outer error means that the command may not have been applied, and the inner one that apply rejected it.
+pub(crate) type Outcome<T> = Result<Result<T, Refusal>, Ended>;
+
+/// The one place at which a result can have the wrong type.
+pub(crate) fn read_result<T>(result: &ResultOf<T>, answer: Answer) -> Outcome<T> {
+    let mismatch =
+        || Refused::new(Code::InternalServerError, "a command returned the result of another command");
+    result.read(answer).ok_or_else(|| mismatch().into())
+}
+
 impl Kernel {
-    /// Proposes a command the leader's clock has stamped, and reads the answer of apply. A command that
-    /// needs a higher feature level than the group has is rejected before it reaches the log.
-    pub(crate) async fn propose(&self, command: Bytes) -> Result<Answer, Ended> {
+    /// Proposes a command that the leader's clock has stamped, and returns its result, or why apply rejected it. A
+    /// command that needs a higher feature level than the group has is rejected before it reaches the log.
+    pub(crate) async fn propose<T>(&self, proposal: Proposal<T>) -> Outcome<T> {
         self.check_room_for_little()?;
-        self.propose_on_full_disk(command).await
+        read_result(&proposal.result, self.commit(proposal.encoded).await?)
     }
 
     /// For what makes room on a full disk: it has the last of it nearly to itself.
-    pub(crate) async fn propose_on_full_disk(&self, command: Bytes) -> Result<Answer, Ended> {
+    pub(crate) async fn propose_on_full_disk<T>(&self, proposal: Proposal<T>) -> Outcome<T> {
+        read_result(&proposal.result, self.commit(proposal.encoded).await?)
+    }
+
+    /// For a command of any kind.
+    pub(crate) async fn propose_encoded(&self, command: Bytes) -> Result<Answer, Ended> {
+        self.check_room_for_little()?;
+        self.commit(command).await
+    }
+
+    async fn commit(&self, command: Bytes) -> Result<Answer, Ended> {
         self.check_undamaged()?;
         if !self.knows_time() {
             return Err(NotExecuted::Withheld {
@@ -83,8 +103,7 @@ pub(crate) async fn enter_log<'a>(
 impl Kernel {
     /// Appends an entry that changes nothing, at any feature level.
     pub(crate) async fn propose_nothing(&self) -> Result<(), Ended> {
-        let command = Command::ReleaseLog(ReleaseLog { below: PhysicalOffset(0) });
-        self.propose_on_full_disk(command.encode(self.now())).await?;
-        Ok(())
+        let command = Typed::ReleaseLog(ReleaseLog { below: PhysicalOffset(0) });
+        Ok(self.propose_on_full_disk(command.encode(self.now())).await?.map(drop)?)
     }
 }

@@ -25,13 +25,13 @@ use ledgermq_edge::request::{Code, Refused};
 use ledgermq_raft_store::store::ReadError;
 use ledgermq_raft_store::{Group, StateMachine as _};
 use ledgermq_state::{
-    Addresses, Answer, BatchRecord, Command, CopyRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry,
-    KeptError, OpenedBatch, Origins, StoredMessage, is_kept,
+    Addresses, BatchRecord, CopyRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry, KeptError,
+    OpenedBatch, Origins, StoredMessage, Typed, is_kept,
 };
 
 use super::Kernel;
 use super::delivered::{self, add_system_fields};
-use super::errors::{Ended, unexpected};
+use super::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("records");
 
@@ -234,10 +234,8 @@ pub(crate) async fn copy_to_log(kernel: &Kernel, reference: &mut DeadLetterRecor
     }
     // Apply rejects a reference to a released record.
     let Some((copy, to_copy)) = copy_of(kernel, reference)? else { return Ok(()) };
-    match kernel.propose(Command::CopyRecord(copy).encode(kernel.now())).await? {
-        Answer::Copied(physical) => *reference = DeadLetterRecord { physical, ..to_copy },
-        other => return Err(unexpected("CopyRecord", &other)),
-    }
+    let physical = kernel.propose(Typed::CopyRecord(copy).encode(kernel.now())).await??;
+    *reference = DeadLetterRecord { physical, ..to_copy };
     Ok(())
 }
 
@@ -250,10 +248,8 @@ pub(crate) async fn copy_on_full_disk(
     let Ok(Some((copy, reference))) = kernel.blocking.run(move || copy_of(&reader, &record)).await? else {
         return Ok(None);
     };
-    match kernel.propose_on_full_disk(Command::CopyRecord(copy).encode(kernel.now())).await? {
-        Answer::Copied(physical) => Ok(Some(DeadLetterRecord { physical, ..reference })),
-        other => Err(unexpected("CopyRecord", &other)),
-    }
+    let physical = kernel.propose_on_full_disk(Typed::CopyRecord(copy).encode(kernel.now())).await??;
+    Ok(Some(DeadLetterRecord { physical, ..reference }))
 }
 
 /// A copy of the message of a reference, and the reference to that copy, which still lacks its address.

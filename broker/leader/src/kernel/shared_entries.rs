@@ -19,12 +19,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use ledgermq_common::features;
 use ledgermq_edge::request::NotExecuted;
-use ledgermq_state::{Answer, Command, encode_steps};
+use ledgermq_state::{Answer, Command, Granted, Proposal, Typed, encode_steps};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Kernel;
-use super::errors::{Ended, unexpected};
+use super::errors::Ended;
+use super::propose::{Outcome, read_result};
 
 /// The commands of one entry, some hundreds. A single command may be larger.
 const ENTRY_BYTES_MAX: usize = 32 * 1024;
@@ -41,9 +42,9 @@ pub(super) struct SharedEntries {
 }
 
 /// Proposes an acknowledgement, a change of an invisible time, or the end of a transaction.
-pub(crate) async fn propose(kernel: &Arc<Kernel>, command: &Command) -> Result<Answer, Ended> {
+pub(crate) async fn propose<T>(kernel: &Arc<Kernel>, command: &Typed<T>) -> Outcome<T> {
     let encoded = command.encode(kernel.now());
-    if matches!(command, Command::EndTransaction(_))
+    if matches!(command.command(), Command::EndTransaction(_))
         && kernel.state.feature_level() < features::SHARED_TRANSACTION_ENDS
     {
         return Box::pin(kernel.propose(encoded)).await;
@@ -52,20 +53,24 @@ pub(crate) async fn propose(kernel: &Arc<Kernel>, command: &Command) -> Result<A
 }
 
 /// Proposes any command that can be a step of a shared entry.
-pub(crate) async fn propose_encoded(kernel: &Arc<Kernel>, command: Bytes) -> Result<Answer, Ended> {
+pub(crate) async fn propose_encoded<T>(kernel: &Arc<Kernel>, proposal: Proposal<T>) -> Outcome<T> {
     let (sender, result) = oneshot::channel();
     // The caller may have gone.
-    enqueue(kernel, command, move |_, answer| drop(sender.send(answer)));
-    result.await.map_err(|_| NotExecuted::Stopping)?
+    enqueue(kernel, proposal.encoded, move |_, answer| drop(sender.send(answer)));
+    read_result(&proposal.result, result.await.map_err(|_| NotExecuted::Stopping)??)
 }
 
 /// Proposes a lease. `complete` runs even if the caller has gone, and may run before this function returns.
 pub(crate) fn submit_lease(
     kernel: &Arc<Kernel>,
-    command: &Command,
-    complete: impl FnOnce(&Arc<Kernel>, Result<Answer, Ended>) + Send + 'static,
+    command: &Typed<Vec<Granted>>,
+    complete: impl FnOnce(&Arc<Kernel>, Outcome<Vec<Granted>>) + Send + 'static,
 ) {
-    let (command, in_progress) = (command.encode(kernel.now()), &kernel.shared_entries.in_progress);
+    let Proposal { encoded: command, result } = command.encode(kernel.now());
+    let complete = move |kernel: &Arc<Kernel>, answer: Result<Answer, Ended>| {
+        complete(kernel, answer.and_then(|answer| read_result(&result, answer)))
+    };
+    let in_progress = &kernel.shared_entries.in_progress;
     if in_progress.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_err() {
         return enqueue(kernel, command, complete);
     }
@@ -119,12 +124,11 @@ async fn propose_waiting(kernel: Arc<Kernel>) {
 
 async fn propose_entry(kernel: &Arc<Kernel>, commands: Vec<Bytes>, completions: Vec<Completion>) {
     let answers = match commands.as_slice() {
-        [alone] => kernel.propose(alone.clone()).await.map(|answer| vec![answer]),
-        steps => match kernel.propose(encode_steps(kernel.now(), steps)).await {
-            Ok(Answer::Steps(answers)) => Ok(answers),
-            Ok(other) => Err(unexpected("a shared entry", &other)),
-            Err(ended) => Err(ended),
-        },
+        [alone] => kernel.propose_encoded(alone.clone()).await.map(|answer| vec![answer]),
+        steps => {
+            let entry = Proposal::shared(encode_steps(kernel.now(), steps));
+            kernel.propose(entry).await.and_then(|answers| Ok(answers?))
+        }
     };
     kernel.shared_entries.in_progress.fetch_sub(completions.len(), Ordering::Relaxed);
     match answers {

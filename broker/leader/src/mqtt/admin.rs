@@ -6,9 +6,7 @@ use ledgermq_common::subjects::{check_filter, check_subject, share_group};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::forward::device_reply::Kind as Reply;
-use ledgermq_state::{
-    Command, DeleteRetained, DeviceAnswer, DeviceSession, EndDeviceSession, Retained, TopicId,
-};
+use ledgermq_state::{DeleteRetained, DeviceSession, EndDeviceSession, Retained, TopicId, Typed};
 
 use super::nodes::Notice;
 use super::{Mqtt, bad_request, propose};
@@ -68,8 +66,7 @@ pub(super) async fn show_session(kernel: &Kernel, client_id: &str) -> Result<Rep
 pub(super) async fn delete_session(mqtt: &Mqtt, client_id: &str) -> Result<Reply, Ended> {
     barrier(&mqtt.kernel).await?;
     let epoch = mqtt.kernel.state.device_session(client_id).ok_or_else(|| no_session(client_id))?.epoch;
-    let DeviceAnswer::Disconnected(ended) =
-        propose(&mqtt.kernel, Command::EndDeviceSession(EndDeviceSession { epoch })).await?
+    let Some(ended) = propose(&mqtt.kernel, Typed::EndDeviceSession(EndDeviceSession { epoch })).await?
     else {
         let why =
             format!("the session of \"{}\" has just connected again or expired; retry", excerpt(client_id));
@@ -150,9 +147,9 @@ fn retained_message(kernel: &Kernel, value: &Retained, payload_bytes_max: usize)
 
 pub(super) async fn delete_retained(kernel: &Kernel, subject: &str) -> Result<Reply, Ended> {
     check_subject(subject).map_err(bad_request)?;
-    match propose(kernel, Command::DeleteRetained(DeleteRetained { subject: subject.to_owned() })).await? {
-        DeviceAnswer::Changed(true) => Ok(Reply::Done(true)),
-        _ => {
+    match propose(kernel, Typed::DeleteRetained(DeleteRetained { subject: subject.to_owned() })).await? {
+        true => Ok(Reply::Done(true)),
+        false => {
             Err(Refused::new(Code::NotFound, format!("\"{}\" has no retained message", excerpt(subject)))
                 .into())
         }

@@ -14,7 +14,7 @@ use ledgermq_edge::request::{CallContext, Code, Refused};
 use ledgermq_proto::admin::removal_step::Part;
 use ledgermq_proto::forward::device_reply::Kind as Reply;
 use ledgermq_proto::forward::device_request::{self as request, Kind as Request};
-use ledgermq_state::{Command, DeviceAnswer, DeviceSession, KeepForSessions, SettleStreams, TopicId};
+use ledgermq_state::{BindOutcome, DeviceSession, KeepForSessions, SettleStreams, TopicId, Typed};
 
 use super::upkeep::CALL_TIMEOUT;
 use super::{Mqtt, bad_request, bindings, keeps_backlogs, propose};
@@ -29,8 +29,7 @@ const SESSIONS_AT_ONCE: usize = 256;
 
 pub(super) async fn keep(kernel: &Kernel, request: &request::KeepForSessions) -> Result<Reply, Ended> {
     if keeps_backlogs(kernel) && kernel.state.retention_for_sessions() != request.seconds {
-        propose(kernel, Command::KeepForSessions(KeepForSessions { seconds: request.seconds.clone() }))
-            .await?;
+        propose(kernel, Typed::KeepForSessions(KeepForSessions { seconds: request.seconds.clone() })).await?;
     }
     Ok(Reply::Done(true))
 }
@@ -89,7 +88,7 @@ pub(crate) async fn follow_history(
         ids.into_iter().zip(found).filter_map(|(id, found)| Some((id, found.ok()?.history_end()?.get()))),
     );
     if !command.cuts.is_empty() {
-        if propose(&mqtt.kernel, Command::SettleStreams(command)).await? == DeviceAnswer::Full {
+        if propose(&mqtt.kernel, Typed::SettleStreams(command)).await? == BindOutcome::Full {
             tracing::error!(
                 target: LOG_TARGET, %group,
                 "too many closed streams: device sessions may skip new messages of this recovered broker group"
@@ -116,7 +115,7 @@ pub(super) async fn settle_closed(mqtt: &Mqtt, edge: &Edge, sweeps: bool) -> Res
         }
     }
     if command != SettleStreams::default() {
-        propose(&mqtt.kernel, Command::SettleStreams(command)).await?;
+        propose(&mqtt.kernel, Typed::SettleStreams(command)).await?;
         bindings::changed(mqtt);
     }
     outcome

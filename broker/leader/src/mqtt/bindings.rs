@@ -9,9 +9,9 @@ use ledgermq_edge::mqtt::{below_level, wire};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::forward::device_reply::{Kind as Reply, Queues};
 use ledgermq_proto::forward::device_request::{Bind, Share};
-use ledgermq_state::{BindTopic, CloseShare, Command, DeviceAnswer, MessageType, OpenShare, UnbindTopic};
+use ledgermq_state::{BindOutcome, BindTopic, CloseShare, MessageType, OpenShare, Typed, UnbindTopic};
 
-use super::{Mqtt, bad_request, propose, wrong_answer};
+use super::{Mqtt, bad_request, propose};
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
@@ -38,26 +38,25 @@ pub(super) async fn set_streams(mqtt: &Mqtt, command: BindTopic) -> Result<(), E
     let (topic, queues) =
         (command.topic.clone(), command.parts.iter().map(|part| part.ends.len()).sum::<usize>());
     let answer = if queues > STREAMS_MAX {
-        DeviceAnswer::Full
+        BindOutcome::Full
     } else {
-        propose(&mqtt.kernel, Command::BindTopic(command)).await?
+        propose(&mqtt.kernel, Typed::BindTopic(command)).await?
     };
     match answer {
-        DeviceAnswer::Changed(_) => {
+        BindOutcome::Changed(_) => {
             changed(mqtt);
             Ok(())
         }
-        DeviceAnswer::Full if mqtt.kernel.state.bindings().closed.len() >= CLOSED_STREAMS_MAX => {
+        BindOutcome::Full if mqtt.kernel.state.bindings().closed.len() >= CLOSED_STREAMS_MAX => {
             Err(too_many_closed(&topic))
         }
-        DeviceAnswer::Full => {
+        BindOutcome::Full => {
             let why = format!(
                 "topic {topic} has {queues} queues, and all bound topics together may have {STREAMS_MAX}; unbind a \
                  topic, or bind one with fewer queues"
             );
             Err(Refused::new(Code::PreconditionFailed, why).into())
         }
-        other => Err(wrong_answer(other)),
     }
 }
 
@@ -68,8 +67,8 @@ pub(super) async fn unbind(mqtt: &Mqtt, topic: &str) -> Result<Reply, Ended> {
         return Err(bad_request(format!("topic {topic} is the default topic, and cannot be unbound")).into());
     }
     let _placing = mqtt.devices.placing.write().await;
-    if propose(&mqtt.kernel, Command::UnbindTopic(UnbindTopic { topic: topic.to_owned() })).await?
-        == DeviceAnswer::Full
+    if propose(&mqtt.kernel, Typed::UnbindTopic(UnbindTopic { topic: topic.to_owned() })).await?
+        == BindOutcome::Full
     {
         return Err(too_many_closed(topic));
     }
@@ -127,7 +126,7 @@ pub(super) async fn open_share(kernel: &Kernel, share: &Share) -> Result<Reply, 
         return Ok(Reply::Done(is_new));
     }
     if is_new {
-        propose(kernel, Command::OpenShare(OpenShare { consumer_group, number, topics })).await?;
+        propose(kernel, Typed::OpenShare(OpenShare { consumer_group, number, topics })).await?;
     }
     Ok(Reply::Done(true))
 }
@@ -135,6 +134,6 @@ pub(super) async fn open_share(kernel: &Kernel, share: &Share) -> Result<Reply, 
 pub(super) async fn close_share(kernel: &Kernel, share: &Share) -> Result<Reply, Ended> {
     let (consumer_group, number) = (share.consumer_group.clone(), share.number);
     ConsumerGroupName::parse(&consumer_group).map_err(bad_request)?;
-    propose(kernel, Command::CloseShare(CloseShare { consumer_group, number })).await?;
+    propose(kernel, Typed::CloseShare(CloseShare { consumer_group, number })).await?;
     Ok(Reply::Done(true))
 }

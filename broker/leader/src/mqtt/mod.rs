@@ -31,14 +31,14 @@ use ledgermq_edge::request::{CallContext, Code, GroupResponse, Refused};
 use ledgermq_proto::forward::device_reply::Kind as Reply;
 use ledgermq_proto::forward::device_request::Kind as Request;
 use ledgermq_proto::forward::{DeviceReply, DeviceRequest};
-use ledgermq_state::{Answer, Command, DeviceAnswer, DeviceSession};
+use ledgermq_state::{DeviceSession, Typed};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
 use self::indexing::SubjectIndexes;
 use self::nodes::Nodes;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::traffic::History;
 
@@ -154,23 +154,8 @@ fn response(reply: Reply) -> GroupResponse {
     GroupResponse::Device(DeviceReply { kind: Some(reply) })
 }
 
-async fn propose(kernel: &Kernel, command: Command) -> Result<DeviceAnswer, Ended> {
-    propose_encoded(kernel, command.encode(kernel.now())).await
-}
-
-async fn propose_encoded(kernel: &Kernel, command: bytes::Bytes) -> Result<DeviceAnswer, Ended> {
-    device_answer(kernel.propose(command).await?)
-}
-
-fn device_answer(answer: Answer) -> Result<DeviceAnswer, Ended> {
-    match answer {
-        Answer::Device(answer) => Ok(answer),
-        other => Err(unexpected("a command about devices", &other)),
-    }
-}
-
-fn wrong_answer(answer: DeviceAnswer) -> Ended {
-    unexpected("a command about devices", &Answer::Device(answer))
+async fn propose<T>(kernel: &Kernel, command: Typed<T>) -> Result<T, Ended> {
+    Ok(kernel.propose(command.encode(kernel.now())).await??)
 }
 
 fn bad_request(why: impl ToString) -> Refused {

@@ -18,12 +18,12 @@ use ledgermq_edge::request::{Asker, CallContext, GroupResponse, Refused, answer_
 use ledgermq_proto::forward::device_reply::{self as reply, Kind as Reply};
 use ledgermq_proto::forward::device_request as request;
 use ledgermq_state::{
-    BodyEncoding, DeviceAnswer, DeviceSession, MessageType, NewMessage, PublishedItem, Publishing, TopicId,
-    TopicView, Wills, records_bytes,
+    BodyEncoding, DeviceSession, MessageType, NewMessage, Proposal, PublishOutcome, PublishedItem,
+    Publishing, TopicId, TopicView, Wills, records_bytes,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Mqtt, bad_request, device_answer, propose_encoded, response, wrong_answer};
+use super::{Mqtt, bad_request, response};
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::propose::enter_log;
@@ -206,14 +206,13 @@ pub(super) async fn publish(
     // Releases alone are also taken on a full disk.
     let bytes = records_bytes(&records) + HEAD_BYTES_MAX.min(64 * (count + 1));
     let _room = if records.is_empty() { None } else { Some(enter_log(&mqtt.kernel, bytes, context).await?) };
-    let command = head.encode(mqtt.kernel.now(), &records);
-    match device_answer(shared_entries::propose_encoded(&mqtt.kernel, command).await?)? {
-        DeviceAnswer::Published { messages, not_stored, stored } => {
+    let command = Proposal::PublishFromDevice(head.encode(mqtt.kernel.now(), &records));
+    match shared_entries::propose_encoded(&mqtt.kernel, command).await?? {
+        PublishOutcome::Published { messages, not_stored, stored } => {
             placer.count(&records, &stored);
             Ok(published(messages, &not_stored))
         }
-        DeviceAnswer::Fenced => Ok(response(Reply::Fenced(true))),
-        other => Err(wrong_answer(other)),
+        PublishOutcome::Fenced => Ok(response(Reply::Fenced(true))),
     }
 }
 
@@ -250,13 +249,10 @@ pub(super) async fn publish_wills(
             break;
         }
     }
-    match propose_encoded(&mqtt.kernel, head.encode(mqtt.kernel.now(), &records)).await? {
-        DeviceAnswer::WillsPublished(stored) => {
-            placer.count(&records, &stored);
-            Ok(())
-        }
-        other => Err(wrong_answer(other)),
-    }
+    let stored =
+        mqtt.kernel.propose(Proposal::PublishWills(head.encode(mqtt.kernel.now(), &records))).await??;
+    placer.count(&records, &stored);
+    Ok(())
 }
 
 /// The sequence number of a will is 0.

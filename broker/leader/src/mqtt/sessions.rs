@@ -24,12 +24,12 @@ use ledgermq_edge::request::{CallContext, Code, NotExecuted, Refused};
 use ledgermq_proto::forward::device_reply::{self as reply, Kind as Reply};
 use ledgermq_proto::forward::{device, device_request as request};
 use ledgermq_state::{
-    ChangeSubscriptions, Command, Connecting, ConnectionEnd, DeviceAnswer, DeviceSession, DeviceStats,
-    DisconnectDevices, ReportProgress, SessionReport,
+    ChangeSubscriptions, ConnectOutcome, Connecting, ConnectionEnd, DeviceSession, DeviceStats,
+    DisconnectDevices, Proposal, ReportProgress, SessionReport, SubscribeOutcome, Typed,
 };
 
 use super::nodes::Notice;
-use super::{Mqtt, bad_request, bindings, keeps_backlogs, propose, propose_encoded, publish, wrong_answer};
+use super::{Mqtt, bad_request, bindings, keeps_backlogs, propose, publish};
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 
@@ -76,8 +76,8 @@ pub(super) async fn connect(
         head.checks_user = checks_user && taken.is_none();
         head.will_of = old.as_ref().map_or(0, |old| old.epoch);
         let will = Vec::from_iter(old.and_then(|old| publish::will_record(mqtt, guard, &old)));
-        match propose_encoded(&mqtt.kernel, head.encode(now, &will)).await? {
-            DeviceAnswer::Connected { session, replaced } => {
+        match mqtt.kernel.propose(Proposal::ConnectDevice(head.encode(now, &will))).await?? {
+            ConnectOutcome::Connected { session, replaced } => {
                 if let Some(old) = &replaced {
                     mqtt.devices.nodes.notify(old.owner, old.epoch, Notice::TakenOver);
                 }
@@ -91,16 +91,16 @@ pub(super) async fn connect(
                 mqtt.devices.has_work.notify_one();
                 return Ok(connected(&mqtt.kernel, &session));
             }
-            DeviceAnswer::Stale => {}
-            DeviceAnswer::Fenced => return Ok(Reply::Fenced(true)),
-            DeviceAnswer::OfAnotherUser => {
+            ConnectOutcome::Stale => {}
+            ConnectOutcome::Fenced => return Ok(Reply::Fenced(true)),
+            ConnectOutcome::OfAnotherUser => {
                 let why = format!("client id \"{}\" has a session of another user", excerpt(&head.client_id));
                 let resource =
                     mqtt.kernel.state.device_session(&head.client_id).map(|old| session_resource(&old));
                 guard.deny(context, ("take over session", &resource.unwrap_or_default()), why.clone())?;
                 return Err(Refused::new(Code::Unauthorized, why).into());
             }
-            DeviceAnswer::Full => {
+            ConnectOutcome::Full => {
                 let DeviceStats { sessions, sessions_bytes_max: limit, .. } =
                     mqtt.kernel.state.device_stats();
                 let why = format!(
@@ -110,7 +110,6 @@ pub(super) async fn connect(
                 );
                 return Err(Refused::new(Code::TooManyRequests, why).into());
             }
-            other => return Err(wrong_answer(other)),
         }
     }
     Err(Refused::new(Code::HaNotAvailable, "other connections with this client id keep changing the session")
@@ -243,14 +242,13 @@ pub(super) async fn unsubscribe(kernel: &Kernel, request: &request::Unsubscribe)
 }
 
 async fn change_subscriptions(kernel: &Kernel, command: ChangeSubscriptions) -> Result<Reply, Ended> {
-    match propose(kernel, Command::ChangeSubscriptions(command)).await? {
-        DeviceAnswer::Subscribed { subscriptions, as_of } => {
+    match propose(kernel, Typed::ChangeSubscriptions(command)).await? {
+        SubscribeOutcome::Subscribed { subscriptions, as_of } => {
             let subscriptions = subscriptions.into_iter().map(wire::write_subscription).collect();
             Ok(Reply::Subscribed(reply::Subscribed { subscriptions, as_of }))
         }
-        DeviceAnswer::Stale => Ok(bindings::all(kernel)),
-        DeviceAnswer::Fenced => Ok(Reply::Fenced(true)),
-        other => Err(wrong_answer(other)),
+        SubscribeOutcome::Stale => Ok(bindings::all(kernel)),
+        SubscribeOutcome::Fenced => Ok(Reply::Fenced(true)),
     }
 }
 
@@ -270,10 +268,8 @@ pub(super) async fn report(kernel: &Kernel, request: &request::Report) -> Result
         Ok(SessionReport { epoch: it.epoch, sequence: it.sequence, progress })
     });
     let sessions = sessions.collect::<Result<_, Refused>>()?;
-    match propose(kernel, Command::ReportProgress(ReportProgress { sessions })).await? {
-        DeviceAnswer::Reported(fenced) => Ok(Reply::Reported(reply::Reported { fenced })),
-        other => Err(wrong_answer(other)),
-    }
+    let fenced = propose(kernel, Typed::ReportProgress(ReportProgress { sessions })).await?;
+    Ok(Reply::Reported(reply::Reported { fenced }))
 }
 
 pub(super) async fn disconnect(mqtt: &Mqtt, request: &request::Disconnect) -> Result<Reply, Ended> {
@@ -288,7 +284,7 @@ pub(super) async fn disconnect(mqtt: &Mqtt, request: &request::Disconnect) -> Re
             .transpose()?,
         node_heard_at: None,
     };
-    propose(&mqtt.kernel, Command::DisconnectDevices(DisconnectDevices { ends: vec![end] })).await?;
+    propose(&mqtt.kernel, Typed::DisconnectDevices(DisconnectDevices { ends: vec![end] })).await?;
     mqtt.devices.nodes.handed_over(request.epoch);
     mqtt.devices.has_work.notify_one();
     Ok(Reply::Done(true))
@@ -303,10 +299,8 @@ pub(super) async fn lose(
     let node_heard_at = node_heard_at.filter(|_| keeps_backlogs(&mqtt.kernel));
     let ends =
         epochs.iter().map(|epoch| ConnectionEnd { node_heard_at, ..ConnectionEnd::lost(*epoch) }).collect();
-    match propose(&mqtt.kernel, Command::DisconnectDevices(DisconnectDevices { ends })).await? {
-        DeviceAnswer::Disconnected(ended) => mqtt.devices.add_orphans(ended),
-        other => return Err(wrong_answer(other)),
-    }
+    let ended = propose(&mqtt.kernel, Typed::DisconnectDevices(DisconnectDevices { ends })).await?;
+    mqtt.devices.add_orphans(ended);
     mqtt.devices.has_work.notify_one();
     Ok(())
 }

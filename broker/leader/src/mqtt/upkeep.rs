@@ -21,7 +21,7 @@ use ledgermq_edge::Edge;
 use ledgermq_edge::mqtt::lease_holder;
 use ledgermq_edge::request::{CallContext, Code};
 use ledgermq_proto::forward::device_request::{Kind as Request, Share};
-use ledgermq_state::{BindTopic, Command, ExpireDevices, LimitSessions};
+use ledgermq_state::{BindTopic, ExpireDevices, LimitSessions, Typed};
 use tokio::time::{Instant, sleep};
 
 use super::{Mqtt, backlogs, bindings, propose, publish, sessions};
@@ -126,7 +126,7 @@ async fn settle(mqtt: &Mqtt, edge: &Edge) -> Result<Duration, Ended> {
     let (state, guard) = (&mqtt.kernel.state, edge.guard());
     let bytes = mqtt.kernel.settings.sessions_memory_bytes;
     if state.feature_level() >= features::SESSION_MEMORY && state.device_stats().sessions_bytes_max != bytes {
-        propose(&mqtt.kernel, Command::LimitSessions(LimitSessions { bytes })).await?;
+        propose(&mqtt.kernel, Typed::LimitSessions(LimitSessions { bytes })).await?;
         tracing::info!(
             target: LOG_TARGET, bytes,
             "this leader's mqtt.sessions_memory_bytes is now the limit on sessions"
@@ -151,7 +151,7 @@ async fn settle(mqtt: &Mqtt, edge: &Edge) -> Result<Duration, Ended> {
     }
     let next_expiry = || state.next_device_expiry().filter(|_| mqtt.kernel.may_expire_by_log_time());
     if next_expiry().is_some_and(|at| at <= mqtt.kernel.now()) {
-        propose(&mqtt.kernel, Command::ExpireDevices(ExpireDevices { max: SESSIONS_PER_ENTRY_MAX as u32 }))
+        propose(&mqtt.kernel, Typed::ExpireDevices(ExpireDevices { max: SESSIONS_PER_ENTRY_MAX as u32 }))
             .await?;
     }
     // Without the users, every will would be dropped as unauthorized.

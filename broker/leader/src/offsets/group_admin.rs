@@ -3,11 +3,11 @@
 use ledgermq_common::{ConsumerGroupName, TopicName};
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_proto::admin as wire;
-use ledgermq_state::{Answer, ClearConsumerGroup, Command, FORBIDDEN_TOPICS_MAX, ForbidTopic, ResetId};
+use ledgermq_state::{ClearConsumerGroup, FORBIDDEN_TOPICS_MAX, ForbidTopic, ResetId, Typed};
 
 use super::Offsets;
 use super::pull::{self, ResetTo};
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::leadership::barrier;
 use crate::topics::topic_config;
 
@@ -27,18 +27,17 @@ pub(crate) async fn forbid_topic(
     };
     topic_config::check_level(&offsets.kernel, "forbidding a consumer group to read a topic")?;
     let consumer_group = offsets.consumers.consumer_group_or_create(name).await?.id;
-    let command = Command::ForbidTopic(ForbidTopic { consumer_group, topic: topic.to_owned(), forbidden });
+    let command = Typed::ForbidTopic(ForbidTopic { consumer_group, topic: topic.to_owned(), forbidden });
     match offsets.kernel.propose(command.encode(offsets.kernel.now())).await? {
-        Answer::ConfigSet(true) => Ok(forbidden),
-        Answer::ConfigSet(false) => {
+        Ok(true) => Ok(forbidden),
+        Ok(false) => {
             let message = format!(
                 "consumer group {name} has {FORBIDDEN_TOPICS_MAX} forbidden topics, which is the limit; allow \
                  one of them, or use a Deny rule of `ledgermq admin acl`"
             );
             Err(Refused::new(Code::PreconditionFailed, message).into())
         }
-        Answer::Refused(refusal) => Err(refused(refusal, topic).into()),
-        other => Err(unexpected("ForbidTopic", &other)),
+        Err(refusal) => Err(refused(refusal, topic).into()),
     }
 }
 
@@ -51,11 +50,9 @@ pub(crate) async fn clear(
 ) -> Result<(), Ended> {
     barrier(&offsets.kernel).await?;
     let Some(group) = offsets.kernel.state.consumer_group(name.as_str()) else { return Ok(()) };
-    let command = Command::ClearConsumerGroup(ClearConsumerGroup { consumer_group: group.id, with_offsets });
-    match offsets.kernel.propose(command.encode(offsets.kernel.now())).await? {
-        Answer::ConfigSet(_) => {}
-        other => return Err(unexpected("ClearConsumerGroup", &other)),
-    }
+    let command = Typed::ClearConsumerGroup(ClearConsumerGroup { consumer_group: group.id, with_offsets });
+    offsets.kernel.propose(command.encode(offsets.kernel.now())).await??;
+
     if with_offsets {
         let leased = offsets.kernel.state.subscribed_topics(group.id).into_iter();
         for topic in leased.filter_map(|topic| offsets.kernel.state.topic_by_id(topic)) {

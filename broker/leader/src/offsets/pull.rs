@@ -27,8 +27,8 @@ use ledgermq_edge::request::{
 };
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
-    Answer, Command, CommitOffset, CommitOutcome, ConsumerGroupId, OffsetState, QueueRead, ResetId,
-    ResetProgress, SetOffset, TopicView,
+    CommitOffset, CommitOutcome, ConsumerGroupId, OffsetState, QueueRead, ResetId, ResetProgress, SetOffset,
+    TopicView, Typed,
 };
 use tokio::time::Instant;
 
@@ -38,7 +38,7 @@ use crate::consumers::group_options;
 use crate::consumers::wanted::Wanted;
 use crate::kernel::Kernel;
 use crate::kernel::delivered::{self, DeliveryInfo, delivered};
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::leadership::barrier;
 use crate::kernel::long_poll::{self, LongPoll};
 use crate::kernel::records::{message_bytes, read_record};
@@ -315,19 +315,18 @@ async fn commit(
         }
     }
     let command = match version {
-        Some(version) => Command::SetOffset(SetOffset { commit: command, version }),
-        None => Command::CommitOffset(command),
+        Some(version) => Typed::SetOffset(SetOffset { commit: command, version }),
+        None => Typed::CommitOffset(command),
     };
     match offsets.kernel.propose(command.encode(offsets.kernel.now())).await? {
-        Answer::OffsetCommitted(CommitOutcome::Committed) => Ok(GroupResponse::Offset(offset)),
-        Answer::OffsetCommitted(
-            CommitOutcome::Behind { committed } | CommitOutcome::OfOtherVersion { committed },
-        ) => Ok(GroupResponse::CommitSuperseded(CommitSuperseded::By(committed))),
-        Answer::OffsetCommitted(CommitOutcome::OfOtherReset { last }) => {
+        Ok(CommitOutcome::Committed) => Ok(GroupResponse::Offset(offset)),
+        Ok(CommitOutcome::Behind { committed } | CommitOutcome::OfOtherVersion { committed }) => {
+            Ok(GroupResponse::CommitSuperseded(CommitSuperseded::By(committed)))
+        }
+        Ok(CommitOutcome::OfOtherReset { last }) => {
             Ok(GroupResponse::CommitSuperseded(CommitSuperseded::ByReset(last)))
         }
-        Answer::Refused(refusal) => Err(refused(refusal, &topic.name).into()),
-        other => Err(unexpected("CommitOffset", &other)),
+        Err(refusal) => Err(refused(refusal, &topic.name).into()),
     }
 }
 
@@ -408,10 +407,9 @@ pub(super) async fn propose_reset(
     id: ResetId,
 ) -> Result<u32, Ended> {
     let command = ResetProgress { consumer_group, topic: topic.id, queues, id };
-    match kernel.propose(Command::ResetProgress(command).encode(kernel.now())).await? {
-        Answer::OffsetsSet(queues) => Ok(queues),
-        Answer::Refused(refusal) => Err(refused(refusal, &topic.name).into()),
-        other => Err(unexpected("ResetProgress", &other)),
+    match kernel.propose(Typed::ResetProgress(command).encode(kernel.now())).await? {
+        Ok(queues) => Ok(queues),
+        Err(refusal) => Err(refused(refusal, &topic.name).into()),
     }
 }
 

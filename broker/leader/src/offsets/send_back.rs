@@ -14,13 +14,12 @@ use ledgermq_common::limits::WAITING_RETRIES_MAX;
 use ledgermq_common::names::{dead_letter_topic, retry_topic};
 use ledgermq_edge::request::{Code, GroupResponse, Refused, consumption};
 use ledgermq_state::{
-    Answer, Command, DeadLetterReason, FailedMessage, NotSentBack, SendBack, SendBackOutcome, TakeRetries,
-    TakenRetry,
+    DeadLetterReason, FailedMessage, NotSentBack, SendBack, SendBackOutcome, TakeRetries, TakenRetry, Typed,
 };
 
 use super::Offsets;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::levels::check_coordinator_level;
 use crate::kernel::records::{copy_to_log, letter_at, read_record, record_with};
 
@@ -81,11 +80,7 @@ pub(crate) async fn propose(offsets: &Offsets, mut command: SendBack) -> Result<
         DeadLetterReason::Forwarded | DeadLetterReason::AttemptsExhausted => dead_letter_topic(&group),
     };
     let is_first = offsets.kernel.state.topic(&goes_to).is_none();
-    let outcome =
-        match offsets.kernel.propose(Command::SendBack(command).encode(offsets.kernel.now())).await? {
-            Answer::SentBack(outcome) => outcome,
-            other => return Err(unexpected("SendBack", &other)),
-        };
+    let outcome = offsets.kernel.propose(Typed::SendBack(command).encode(offsets.kernel.now())).await??;
     if is_first {
         offsets.kernel.topics_changed();
     }
@@ -115,10 +110,7 @@ pub(crate) async fn redeliver_by_leases(kernel: &Kernel) -> Result<(), Ended> {
         if command.retries.is_empty() {
             continue;
         }
-        match kernel.propose(Command::TakeRetries(command).encode(kernel.now())).await? {
-            Answer::RetriesTaken(_) => {}
-            other => return Err(unexpected("TakeRetries", &other)),
-        }
+        kernel.propose(Typed::TakeRetries(command).encode(kernel.now())).await??;
     }
     Ok(())
 }

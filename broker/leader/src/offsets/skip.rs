@@ -3,10 +3,10 @@
 use ledgermq_common::{ConsumerGroupName, QueueId, QueueOffset, features};
 use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
-use ledgermq_state::{Answer, Command, SkipMessages};
+use ledgermq_state::{SkipMessages, Typed};
 
 use super::Offsets;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 
 pub(crate) async fn skip(
     offsets: &Offsets,
@@ -40,10 +40,9 @@ pub(crate) async fn skip(
     let messages = match request.only_count {
         true => state.count_skipped(&command),
         false => {
-            match offsets.kernel.propose(Command::SkipMessages(command).encode(offsets.kernel.now())).await? {
-                Answer::Skipped(messages) => Ok(messages),
-                Answer::Refused(refusal) => Err(refusal),
-                other => return Err(unexpected("SkipMessages", &other)),
+            match offsets.kernel.propose(Typed::SkipMessages(command).encode(offsets.kernel.now())).await? {
+                Ok(messages) => Ok(messages),
+                Err(refusal) => Err(refusal),
             }
         }
     };

@@ -25,13 +25,13 @@ use ledgermq_edge::request::{
 };
 use ledgermq_records::Origin;
 use ledgermq_state::{
-    Answer, AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchRefusal, BatchSource, Generation,
+    AppendBatches, BATCH_RECORD_BYTES_MAX, BatchRecord, BatchRefusal, BatchSource, Generation, Proposal,
     Refusal, StoredAt, TopicView,
 };
 
 use super::send::quota::latest_start;
 use super::{Producers, predecessors};
-use crate::kernel::errors::{Ended, no_such_queue, refused, unexpected};
+use crate::kernel::errors::{Ended, no_such_queue, refused};
 use crate::kernel::propose::enter_log;
 use crate::kernel::records::origin_of;
 use crate::kernel::{Kernel, leadership};
@@ -289,10 +289,8 @@ async fn propose_first(
     let batches = pending.iter().map(|of| (Generation(of.batch.generation), of.record.clone()));
     let command = AppendBatches { batches: batches.collect() };
     let _room = enter_log(&producers.kernel, command.bytes(), context).await?;
-    let answers = match producers.kernel.propose(command.encode(producers.kernel.now())).await? {
-        Answer::BatchesAppended(answers) => answers,
-        other => return Err(unexpected("AppendBatches", &other)),
-    };
+    let answers =
+        producers.kernel.propose(Proposal::AppendBatches(command.encode(producers.kernel.now()))).await??;
     for (Pending { index, batch, topic, record }, answer) in pending.into_iter().zip(answers) {
         if answer.is_ok_and(|at| !at.repeated) {
             let (messages, bytes) = (record.count() as usize, batch.value_bytes as usize);

@@ -52,16 +52,16 @@ use ledgermq_edge::request::{
     topic_not_found, validate,
 };
 use ledgermq_state::{
-    Answer, BatchPartlyStored, BatchTopic, Command, Generation, MessageType, NewHalf, Record, Refusal,
-    SetMixedTopic, StoredAt, TopicId, TopicView, encode_append, encode_append_in_order, encode_batch,
+    BatchPartlyStored, BatchTopic, Generation, MessageType, NewHalf, Proposal, Record, Refusal,
+    SetMixedTopic, StoredAt, TopicId, TopicView, Typed, encode_append, encode_append_in_order, encode_batch,
     encode_delayed, encode_halves, encode_lite, encoded_append_bytes, encoded_append_in_order_bytes,
     encoded_batch_bytes, encoded_delayed_bytes, encoded_halves_bytes, encoded_lite_bytes,
 };
 
 use super::Producers;
 use super::batches::send_packed;
-use crate::kernel::errors::{Ended, original_has_ended, refused, unexpected};
-use crate::kernel::propose::enter_log;
+use crate::kernel::errors::{Ended, original_has_ended, refused};
+use crate::kernel::propose::{Outcome, enter_log};
 use crate::kernel::records::origin_of;
 use crate::kernel::{Kernel, leadership};
 use crate::timers::delayed;
@@ -195,14 +195,13 @@ async fn several_types(kernel: &Kernel, topic: TopicView, send: &SendRequest) ->
     if !is_widened {
         return Ok(topic);
     }
-    let command = Command::SetMixedTopic(SetMixedTopic { topic: topic.id, mixed: true });
+    let command = Typed::SetMixedTopic(SetMixedTopic { topic: topic.id, mixed: true });
     match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::Topic { .. } => {
+        Ok(_) => {
             let topic = kernel.state.topic(send.topic.as_str());
             topic.ok_or_else(|| topic_not_found(send.topic.as_str()).into())
         }
-        Answer::Refused(refusal) => Err(refused(refusal, &topic.name).into()),
-        other => Err(unexpected("SetMixedTopic", &other)),
+        Err(refusal) => Err(refused(refusal, &topic.name).into()),
     }
 }
 
@@ -354,18 +353,6 @@ impl<'a> Entry<'a> {
             Self::Batch(topics, messages) => encoded_batch_bytes(topics.len(), messages),
         }
     }
-
-    /// `topic` is that of all messages, but for a batch.
-    fn encode(&self, now: UnixMillis, topic: TopicId) -> Bytes {
-        match self {
-            Self::Append(messages) => encode_append(now, topic, messages),
-            Self::InOrder(generation, messages) => encode_append_in_order(now, topic, *generation, messages),
-            Self::Lite(lite_topic, messages) => encode_lite(now, topic, lite_topic, messages),
-            Self::Halves(halves) => encode_halves(now, topic, halves),
-            Self::Delayed(messages) => encode_delayed(now, topic, messages),
-            Self::Batch(topics, messages) => encode_batch(now, topics, messages),
-        }
-    }
 }
 
 async fn store(
@@ -397,38 +384,16 @@ async fn store(
         Admission::Rejected(throttled) => return Err(Refused::from(throttled).into()),
     };
     let _room = enter_log(&producers.kernel, entry.bytes(), context).await?;
-    let stored: Vec<Stored> =
-        match producers.kernel.propose(entry.encode(producers.kernel.now(), first.id)).await? {
-            Answer::Stored(stored) => {
-                assert_eq!(stored.len(), sent.len(), "apply answers once for each message");
-                sent.iter().zip(stored).map(|(sent, at)| in_queue(&producers.kernel, sent, at)).collect()
-            }
-            Answer::Halves(halves) => transaction::stored(
-                &producers.transactions,
-                context,
-                first.id,
-                sent.iter().map(|sent| sent.message),
-                halves,
-            ),
-            Answer::Scheduled(scheduled) => match &entry {
-                Entry::Delayed(messages) => {
-                    if scheduled.iter().any(|at| at.repeated) {
-                        delayed::check_not_recalled(&producers.kernel, first.id, messages)?;
-                    }
-                    delayed::stored(&producers.timers, first.id, messages, scheduled)
-                }
-                _ => return Err(unexpected("a send", &Answer::Scheduled(scheduled))),
-            },
-            Answer::BatchPartlyStored(partly) => return Err(partly_stored(sent, partly).into()),
-            // It ended between the look at the state and this entry.
-            Answer::Refused(Refusal::GenerationEnded) => return Ok(GroupResponse::Moved),
-            Answer::Refused(refusal) => {
-                let mut names = sent.iter().map(|sent| sent.target.topic.name.as_str());
-                let gone = names.find(|name| producers.kernel.state.topic(name).is_none());
-                return Err(refused(refusal, gone.unwrap_or(&first.name)).into());
-            }
-            other => return Err(unexpected("a send", &other)),
-        };
+    let stored = match propose(producers, context, sent, first.id, &entry).await? {
+        Ok(stored) => stored,
+        // The queues that it was placed by are not the open ones any more.
+        Err(Refusal::GenerationEnded) => return Ok(GroupResponse::Moved),
+        Err(refusal) => {
+            let mut names = sent.iter().map(|sent| sent.target.topic.name.as_str());
+            let gone = names.find(|name| producers.kernel.state.topic(name).is_none());
+            return Err(refused(refusal, gone.unwrap_or(&first.name)).into());
+        }
+    };
     assert_eq!(stored.len(), sent.len(), "apply answers once for each message");
     let mut rest = stored.as_slice();
     for same in sent.chunk_by(|a, b| a.target.topic.id == b.target.topic.id) {
@@ -444,6 +409,55 @@ async fn store(
         Some(at) => Err(original_has_ended(&sent[at].message.id, "rolled back").into()),
         None => Ok(GroupResponse::Stored(stored)),
     }
+}
+
+/// `topic` is that of all messages, except for a batch.
+async fn propose(
+    producers: &Producers,
+    context: &CallContext,
+    sent: &[Sent<'_>],
+    topic: TopicId,
+    entry: &Entry<'_>,
+) -> Outcome<Vec<Stored>> {
+    let (kernel, now) = (&producers.kernel, producers.kernel.now());
+    let in_queues = |stored: Vec<StoredAt>| {
+        assert_eq!(stored.len(), sent.len(), "apply answers once for each message");
+        sent.iter().zip(stored).map(|(sent, at)| in_queue(kernel, sent, at)).collect()
+    };
+    let proposal = match entry {
+        Entry::Append(messages) => Proposal::AppendMessages(encode_append(now, topic, messages)),
+        Entry::InOrder(generation, messages) => {
+            Proposal::AppendInOrder(encode_append_in_order(now, topic, *generation, messages))
+        }
+        Entry::Lite(lite_topic, messages) => {
+            Proposal::AppendLite(encode_lite(now, topic, lite_topic, messages))
+        }
+        Entry::Batch(topics, messages) => {
+            return match kernel.propose(Proposal::StoreBatch(encode_batch(now, topics, messages))).await? {
+                Ok(Ok(stored)) => Ok(Ok(in_queues(stored))),
+                Ok(Err(partly)) => Err(partly_stored(sent, partly).into()),
+                Err(refusal) => Ok(Err(refusal)),
+            };
+        }
+        Entry::Halves(halves) => {
+            let halves = kernel.propose(Proposal::AppendHalves(encode_halves(now, topic, halves))).await?;
+            let messages = sent.iter().map(|sent| sent.message);
+            return Ok(halves.map(|halves| {
+                transaction::stored(&producers.transactions, context, topic, messages, halves)
+            }));
+        }
+        Entry::Delayed(messages) => {
+            let scheduled =
+                kernel.propose(Proposal::AppendDelayed(encode_delayed(now, topic, messages))).await?;
+            if scheduled.iter().flatten().any(|at| at.repeated) {
+                delayed::check_not_recalled(kernel, topic, messages)?;
+            }
+            return Ok(
+                scheduled.map(|scheduled| delayed::stored(&producers.timers, topic, messages, scheduled))
+            );
+        }
+    };
+    Ok(kernel.propose(proposal).await?.map(in_queues))
 }
 
 fn in_queue(kernel: &Kernel, sent: &Sent<'_>, at: StoredAt) -> Stored {

@@ -24,14 +24,14 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::group_operation_result::Result as Answered;
 use ledgermq_proto::admin::removal_step::{ChangeLayout, Kind};
 use ledgermq_proto::admin::{self as wire, GroupState};
-use ledgermq_state::{AdvanceRemoval, Answer, Command, MessageType, RemovalStage};
+use ledgermq_state::{AdvanceRemoval, MessageType, RemovalStage, Typed};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::growth::{self, Resizer};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::produce::Producers;
 
@@ -200,11 +200,9 @@ async fn mark(kernel: &Kernel, edge: &Edge, state: GroupState) -> Result<(), End
 }
 
 async fn advance(remover: &Remover, stage: RemovalStage, retry_window_ms: u64) -> Result<(), Ended> {
-    let command = Command::AdvanceRemoval(AdvanceRemoval { stage, retry_window_ms });
-    match remover.kernel.propose(command.encode(remover.kernel.now())).await? {
-        Answer::Noted => remover.kernel.topics_changed(),
-        other => return Err(unexpected("AdvanceRemoval", &other)),
-    }
+    let command = Typed::AdvanceRemoval(AdvanceRemoval { stage, retry_window_ms });
+    remover.kernel.propose(command.encode(remover.kernel.now())).await??;
+    remover.kernel.topics_changed();
     tracing::info!(
         target: LOG_TARGET,
         group = %remover.kernel.name,

@@ -29,13 +29,13 @@ use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, ResetMark};
 use ledgermq_edge::request::Refused;
 use ledgermq_state::command::ExpiryCause;
 use ledgermq_state::{
-    Answer, Command, ConsumerGroupId, DeadLetterReason, DeadLetterRecord, ExpireMessages, IndexEntry,
-    Mobility, Occupant, SealQueues, SendBack, SendBackOutcome, TopicId,
+    ConsumerGroupId, DeadLetterReason, DeadLetterRecord, ExpireMessages, IndexEntry, Mobility, Occupant,
+    SealQueues, SendBack, SendBackOutcome, TopicId, Typed,
 };
 
 use super::sealing::{kept_room_bytes, read_log, seal};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::records::{copy_on_full_disk, letter_at, message_bytes, read_record};
 
 const LOG_TARGET: &str = log_target!("evacuation");
@@ -99,10 +99,10 @@ fn plan_up_to(
     let (mut plan, mut ends) = (Evacuation::default(), Vec::new());
     let mut live = 0;
     for occupant in state.occupants(cut, horizon, live_max)? {
-        let Occupant { topic, queue, mobility, below_cut, .. } = occupant;
+        let Occupant { topic, queue, mobility, below_boundary, .. } = occupant;
         live += occupant.bytes;
         let mut unread = occupant.logged.clone();
-        match (mobility, below_cut) {
+        match (mobility, below_boundary) {
             (_, None) => {}
             (Mobility::Fixed, Some(_)) => plan.fixed.push(topic),
             (Mobility::DeadLetters(group), Some(below)) if has_reference(kernel, &occupant, below.end) => {
@@ -280,13 +280,10 @@ impl LetterQueue {
             letter: Some(offset),
             reference,
         };
-        match kernel.propose_on_full_disk(Command::SendBack(command).encode(kernel.now())).await? {
-            Answer::SentBack(outcome) => {
-                Ok(matches!(outcome, SendBackOutcome::DeadLetter | SendBackOutcome::Repeated))
-            }
+        match kernel.propose_on_full_disk(Typed::SendBack(command).encode(kernel.now())).await? {
+            Ok(outcome) => Ok(matches!(outcome, SendBackOutcome::DeadLetter | SendBackOutcome::Repeated)),
             // The consumer group was deleted meanwhile.
-            Answer::Refused(_) => Ok(false),
-            other => Err(unexpected("SendBack", &other)),
+            Err(_) => Ok(false),
         }
     }
 }

@@ -25,8 +25,8 @@ use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_state::{
-    Answer, BrokerState, CarryPlan, Command, ExpireMessages, LogPins, Owed, Pinned, QueueSizes, ReleaseLog,
-    TopicId, encode_carried,
+    BrokerState, CarryPlan, ExpireMessages, Expired, LogPins, Owed, Pinned, Proposal, QueueSizes, ReleaseLog,
+    TopicId, Typed, encode_carried,
 };
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -36,7 +36,7 @@ use super::size_limit::{self, Postponement, SizePlan};
 use super::{Retainer, waiting_retries};
 use crate::consumers::auto_creation::expire_idle_groups;
 use crate::defects::{self, Defect};
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::{Kernel, records};
 
 const LOG_TARGET: &str = log_target!("retention");
@@ -142,8 +142,8 @@ async fn run_pass(
 async fn expire(kernel: &Kernel, plans: Vec<ExpireMessages>) -> Result<(), Ended> {
     for plan in plans {
         let topic = plan.topic;
-        match kernel.propose_on_full_disk(Command::ExpireMessages(plan).encode(kernel.now())).await? {
-            Answer::Expired { messages, unread } if unread > 0 => {
+        match kernel.propose_on_full_disk(Typed::ExpireMessages(plan).encode(kernel.now())).await? {
+            Ok(Expired { messages, unread }) if unread > 0 => {
                 let topic = kernel.state.topic_by_id(topic).map(|topic| topic.name).unwrap_or_default();
                 tracing::warn!(
                     target: LOG_TARGET, group = %kernel.name(), topic, messages, unread,
@@ -151,8 +151,7 @@ async fn expire(kernel: &Kernel, plans: Vec<ExpireMessages>) -> Result<(), Ended
                 );
             }
             // A topic deleted meanwhile is refused.
-            Answer::Expired { .. } | Answer::Refused(_) => {}
-            other => return Err(unexpected("ExpireMessages", &other)),
+            Ok(_) | Err(_) => {}
         }
     }
     Ok(())
@@ -209,11 +208,9 @@ async fn release(retainer: &Retainer, below: PhysicalOffset) -> Result<(), Ended
     if below <= retainer.kernel.state.retention_view().released_below {
         return Ok(());
     }
-    let release = Command::ReleaseLog(ReleaseLog { below });
-    match retainer.kernel.propose_on_full_disk(release.encode(retainer.kernel.now())).await? {
-        Answer::LogReleased { .. } => Ok(()),
-        other => Err(unexpected("ReleaseLog", &other)),
-    }
+    let release = Typed::ReleaseLog(ReleaseLog { below });
+    retainer.kernel.propose_on_full_disk(release.encode(retainer.kernel.now())).await??;
+    Ok(())
 }
 
 async fn carry(kernel: &Arc<Kernel>, plan: CarryPlan) -> Result<(), Ended> {
@@ -235,10 +232,8 @@ async fn carry(kernel: &Arc<Kernel>, plan: CarryPlan) -> Result<(), Ended> {
         if batch.is_empty() {
             continue;
         }
-        match kernel.propose_on_full_disk(encode_carried(kernel.now(), &batch)).await? {
-            Answer::Carried(_) => tokio::time::sleep(CARRY_PAUSE).await,
-            other => return Err(unexpected("CarryRecords", &other)),
-        }
+        kernel.propose_on_full_disk(Proposal::CarryRecords(encode_carried(kernel.now(), &batch))).await??;
+        tokio::time::sleep(CARRY_PAUSE).await;
     }
     Ok(())
 }

@@ -12,13 +12,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ledgermq_common::features;
-use ledgermq_state::{Answer, Command, RelocationLimits, RelocationStep, Relocator};
+use ledgermq_state::{RelocationLimits, RelocationStep, Relocator, Typed};
 use tokio::time::{Instant, sleep};
 
 use super::Retainer;
 use super::sealing::{planning, report_unreadable, running};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("relocation");
 
@@ -98,7 +98,7 @@ async fn relocate(weak: &Weak<Retainer>, mut relocator: Relocator) -> Result<boo
         (step, relocator) = retainer.kernel.blocking.run(work).await?;
         let command = match step {
             Ok(RelocationStep::Propose(command)) => {
-                Command::RelocateQueue(command).encode(retainer.kernel.now())
+                Typed::RelocateQueue(command).encode(retainer.kernel.now())
             }
             Ok(RelocationStep::Continue) => continue,
             Ok(RelocationStep::Done) => return Ok(true),
@@ -107,15 +107,14 @@ async fn relocate(weak: &Weak<Retainer>, mut relocator: Relocator) -> Result<boo
                 break;
             }
         };
-        let reserve = retainer.kernel.log_room_min_bytes() / 2 + command.len() as u64;
+        let reserve = retainer.kernel.log_room_min_bytes() / 2 + command.encoded.len() as u64;
         if relocator.is_due || retainer.kernel.group.room_bytes() < reserve {
             retainer.kernel.check_room_for_messages()?;
         }
-        let pause = Duration::from_nanos(command.len() as u64 * NANOS_PER_BYTE);
+        let pause = Duration::from_nanos(command.encoded.len() as u64 * NANOS_PER_BYTE);
         match retainer.kernel.propose(command).await? {
-            Answer::Relocated(true) => {}
-            Answer::Relocated(false) | Answer::Refused(_) => break,
-            other => return Err(unexpected("RelocateQueue", &other)),
+            Ok(true) => {}
+            Ok(false) | Err(_) => break,
         }
         drop(retainer);
         sleep(pause).await;

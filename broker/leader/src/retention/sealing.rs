@@ -16,14 +16,14 @@ use ledgermq_common::{PhysicalOffset, QueueId, features};
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_raft_store::StateMachine as _;
 use ledgermq_state::{
-    Answer, Command, Planning, RelocationError, RelocationLimits, SealError, SealLimits, SealQueues,
-    SealStep, Sealer, TopicId,
+    Planning, RelocationError, RelocationLimits, SealError, SealLimits, SealQueues, SealStep, Sealer,
+    TopicId, Typed,
 };
 use tokio::time::sleep;
 
 use super::Retainer;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("sealing");
 
@@ -114,10 +114,8 @@ async fn propose(weak: &Weak<Retainer>, round: u64) -> Result<(), Ended> {
 }
 
 pub(super) async fn seal(kernel: &Kernel, seals: SealQueues) -> Result<(), Ended> {
-    match kernel.propose_on_full_disk(Command::SealQueues(seals).encode(kernel.now())).await? {
-        Answer::Sealed(_) => Ok(()),
-        other => Err(unexpected("SealQueues", &other)),
-    }
+    kernel.propose_on_full_disk(Typed::SealQueues(seals).encode(kernel.now())).await??;
+    Ok(())
 }
 
 pub(super) fn read_log(kernel: &Kernel, at: PhysicalOffset, bytes: u32) -> Result<Bytes, String> {

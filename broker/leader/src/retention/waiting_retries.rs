@@ -9,10 +9,10 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use ledgermq_state::{Answer, CarryRetry, Command, LogPins};
+use ledgermq_state::{CarryRetry, LogPins, Typed};
 
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::records::{checked, copy_on_full_disk};
 
 /// Their messages are in memory together.
@@ -39,9 +39,7 @@ pub(super) async fn carry(kernel: &Arc<Kernel>, pins: LogPins, bytes_max: u64) -
 
 async fn carry_one(kernel: &Arc<Kernel>, retry: CarryRetry) -> Result<(), Ended> {
     let Some(reference) = copy_on_full_disk(kernel, retry.reference).await? else { return Ok(()) };
-    let command = Command::CarryRetry(CarryRetry { reference, ..retry });
-    match kernel.propose_on_full_disk(command.encode(kernel.now())).await? {
-        Answer::Carried(_) => Ok(()),
-        other => Err(unexpected("CarryRetry", &other)),
-    }
+    let command = Typed::CarryRetry(CarryRetry { reference, ..retry });
+    kernel.propose_on_full_disk(command.encode(kernel.now())).await??;
+    Ok(())
 }

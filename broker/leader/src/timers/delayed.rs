@@ -30,12 +30,12 @@ use ledgermq_edge::request::{
     Code, GroupResponse, Recall, Refused, Stored, StoredAs, topic_not_found, validate,
 };
 use ledgermq_state::{
-    Answer, Command, FIRED_PER_ENTRY_MAX, FireTimers, Placed, RecallOutcome, RecallTimer, Record, Scheduled,
-    StoredMessage, TimerState, TopicId,
+    FIRED_PER_ENTRY_MAX, FireTimers, Fired, Placed, RecallOutcome, RecallTimer, Record, Scheduled,
+    StoredMessage, TimerState, TopicId, Typed,
 };
 
 use super::Timers;
-use crate::kernel::errors::{self, Ended, unexpected};
+use crate::kernel::errors::{self, Ended};
 use crate::kernel::{Kernel, records};
 
 const LOG_TARGET: &str = log_target!("timers");
@@ -130,10 +130,9 @@ pub(crate) async fn recall(kernel: &Kernel, recall: &Recall) -> Result<GroupResp
     // It may have been carried, which its recall makes the state forget.
     let place = kernel.state.timer_place(handle.physical);
     let command = RecallTimer { deliver_at: handle.deliver_at, physical: handle.physical };
-    match kernel.propose(Command::RecallTimer(command).encode(kernel.now())).await? {
-        Answer::Recalled(RecallOutcome::Recalled | RecallOutcome::RecalledBefore) => {}
-        Answer::Recalled(RecallOutcome::TooLate) => return Err(too_late()),
-        other => return Err(unexpected("RecallTimer", &other)),
+    match kernel.propose(Typed::RecallTimer(command).encode(kernel.now())).await?? {
+        RecallOutcome::Recalled | RecallOutcome::RecalledBefore => {}
+        RecallOutcome::TooLate => return Err(too_late()),
     }
     let message_id = read_at(kernel, place).map(|stored| stored.id).unwrap_or_default();
     Ok(GroupResponse::Recalled(message_id))
@@ -181,8 +180,8 @@ async fn fire_due(kernel: &Kernel) -> Duration {
         }
         let max = kernel.settings.entry_limits.timers.min(FIRED_PER_ENTRY_MAX);
         let command = FireTimers { through: now, max };
-        match kernel.propose(Command::FireTimers(command).encode(now)).await {
-            Ok(Answer::Fired { fired, .. }) => {
+        match kernel.propose(Typed::FireTimers(command).encode(now)).await {
+            Ok(Ok(Fired { fired, .. })) => {
                 tracing::trace!(target: LOG_TARGET, group = %kernel.name(), fired, "timers fired");
             }
             Ok(other) => {

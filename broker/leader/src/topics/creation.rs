@@ -2,12 +2,12 @@
 
 use ledgermq_common::TopicName;
 use ledgermq_edge::request::{Code, Refused, topic_not_found};
-use ledgermq_state::{Answer, Command, CreateTopic, TopicSettings, TopicView};
+use ledgermq_state::{CreateTopic, TopicResult, TopicSettings, TopicView, Typed};
 use tokio::time::Instant;
 
 use super::{Topics, audit_topic};
 use crate::consumers::subscriptions::announced;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::long_poll::LongPoll;
 use crate::kernel::reservations::Reserved;
 
@@ -61,15 +61,12 @@ impl Topics {
         audit_topic::check_new_topic(name.as_str())?;
         self.kernel.check_name("topic", name.as_str(), name.feature_level())?;
         let create = CreateTopic { name: name.to_string(), settings };
-        match self.kernel.propose(Command::CreateTopic(create).encode(self.kernel.now())).await? {
-            Answer::Topic { created, .. } => {
-                if created {
-                    self.kernel.topics_changed();
-                }
-                Ok(created)
-            }
-            other => Err(unexpected("CreateTopic", &other)),
+        let TopicResult { created, .. } =
+            self.kernel.propose(Typed::CreateTopic(create).encode(self.kernel.now())).await??;
+        if created {
+            self.kernel.topics_changed();
         }
+        Ok(created)
     }
 
     async fn auto_create_topic(&self, name: &TopicName, queues: Option<u32>) -> Result<(), Ended> {

@@ -11,12 +11,12 @@ use ledgermq_edge::request::{
 use ledgermq_proto::admin::show_topic_response::{self as wire, Consumption, Queue};
 use ledgermq_proto::admin::{ShowTopicResponse, Topic};
 use ledgermq_state::{
-    Answer, Backoff, Command, ConsumerGroupView, DeleteTopic, Generation, GroupAttributes, MessageType,
-    Permission, PlacementView, TopicSettings, TopicView,
+    Backoff, ConsumerGroupView, DeleteTopic, Generation, GroupAttributes, MessageType, Permission,
+    PlacementView, TopicSettings, TopicView, Typed,
 };
 
 use super::Topics;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::{Kernel, fence};
 
 /// Steps shown of an exponential backoff; they end where the maximum is reached.
@@ -69,16 +69,12 @@ pub(crate) async fn create_topic(topics: &Topics, create: &CreateTopic) -> Resul
 
 pub(crate) async fn delete_topic(kernel: &Kernel, name: &TopicName) -> Result<GroupResponse, Ended> {
     let delete = DeleteTopic { name: name.to_string() };
-    match kernel.propose_on_full_disk(Command::DeleteTopic(delete).encode(kernel.now())).await? {
-        // A repeat of a lost answer finds nothing to delete.
-        Answer::Deleted(existed) => {
-            if existed {
-                kernel.topics_changed();
-            }
-            Ok(GroupResponse::Done)
-        }
-        other => Err(unexpected("DeleteTopic", &other)),
+    // A repeat of a lost answer finds nothing to delete.
+    let existed = kernel.propose_on_full_disk(Typed::DeleteTopic(delete).encode(kernel.now())).await??;
+    if existed {
+        kernel.topics_changed();
     }
+    Ok(GroupResponse::Done)
 }
 
 pub(crate) fn list_topics(kernel: &Kernel, after: &str, max: u32) -> GroupResponse {

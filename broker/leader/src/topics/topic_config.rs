@@ -18,12 +18,12 @@ use ledgermq_common::{QueueId, features};
 use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
-    Answer, Command, ConfigureTopic, KV_CONFIG_BYTES_MAX, MessageType, RemovalStage, SetKvConfig,
-    SetRevokedPerm, TopicSettings, TopicView,
+    ConfigureTopic, KV_CONFIG_BYTES_MAX, MessageType, RemovalStage, SetKvConfig, SetRevokedPerm,
+    TopicSettings, TopicView, Typed,
 };
 
 use super::audit_topic;
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::levels::require_level;
 use crate::kernel::{Kernel, leadership};
 
@@ -93,7 +93,7 @@ pub(crate) async fn change(kernel: &Kernel, change: &wire::ChangeTopicConfig) ->
     if settings == topic.settings && before.with(changes.clone()) == before {
         return Ok(());
     }
-    let command = Command::ConfigureTopic(ConfigureTopic { topic: topic.id, settings, changes });
+    let command = Typed::ConfigureTopic(ConfigureTopic { topic: topic.id, settings, changes });
     let command = command.encode(kernel.now());
     // A shorter retention is how an operator frees a full disk.
     let answer = match [RETENTION_MS, RETENTION_BYTES].iter().any(|of| change.settings.contains_key(of.key)) {
@@ -101,9 +101,8 @@ pub(crate) async fn change(kernel: &Kernel, change: &wire::ChangeTopicConfig) ->
         false => kernel.propose(command).await?,
     };
     match answer {
-        Answer::Topic { .. } => kernel.topics_changed(),
-        Answer::Refused(refusal) => return Err(refused(refusal, &topic.name).into()),
-        other => return Err(unexpected("ConfigureTopic", &other)),
+        Ok(_) => kernel.topics_changed(),
+        Err(refusal) => return Err(refused(refusal, &topic.name).into()),
     }
     let hidden_messages = kernel.state.hidden_messages(topic.id);
     if hidden_messages > 0 {
@@ -228,13 +227,8 @@ pub(crate) async fn set_revoked_perm(kernel: &Kernel, set: &wire::SetRevokedPerm
         return Err(Refused::new(Code::PreconditionFailed, why).into());
     }
     let [mask, revoked] = [set.mask, set.revoked].map(|bits| (bits & u32::from(perm::READ_WRITE)) as u8);
-    match kernel
-        .propose(Command::SetRevokedPerm(SetRevokedPerm { mask, revoked }).encode(kernel.now()))
-        .await?
-    {
-        Answer::ConfigSet(_) => kernel.topics_changed(),
-        other => return Err(unexpected("SetRevokedPerm", &other)),
-    }
+    kernel.propose(Typed::SetRevokedPerm(SetRevokedPerm { mask, revoked }).encode(kernel.now())).await??;
+    kernel.topics_changed();
     if revoked & mask != 0 {
         tracing::warn!(
             target: LOG_TARGET,
@@ -251,16 +245,15 @@ pub(crate) async fn set_kv_config(kernel: &Kernel, set: &wire::SetKvConfig) -> R
     check_bytes("namespace", namespace.len(), KV_NAME_BYTES_MAX)?;
     check_bytes("key", key.len(), KV_NAME_BYTES_MAX)?;
     check_bytes("value", value.as_ref().map_or(0, String::len), KV_VALUE_BYTES_MAX)?;
-    let command = Command::SetKvConfig(SetKvConfig { namespace, key, value });
-    match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::ConfigSet(true) => Ok(()),
-        Answer::ConfigSet(false) => {
+    let command = Typed::SetKvConfig(SetKvConfig { namespace, key, value });
+    match kernel.propose(command.encode(kernel.now())).await?? {
+        true => Ok(()),
+        false => {
             let why = format!(
                 "the KV configuration would exceed {KV_CONFIG_BYTES_MAX} bytes; delete entries with `deleteKvConfig`"
             );
             Err(Refused::new(Code::PreconditionFailed, why).into())
         }
-        other => Err(unexpected("SetKvConfig", &other)),
     }
 }
 

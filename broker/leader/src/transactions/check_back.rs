@@ -29,8 +29,8 @@ use ledgermq_edge::request::transactions::{
 };
 use ledgermq_state as state;
 use ledgermq_state::{
-    Answer, Command, CountTransactionChecks, MessageIdHash, OpenTransaction, ParkTransactions, TopicId,
-    TransactionState,
+    CountTransactionChecks, MessageIdHash, OpenTransaction, ParkTransactions, TopicId, TransactionState,
+    Typed,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -38,7 +38,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Transactions, transaction};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::long_poll::{self, LongPoll, Wakeup};
 use crate::kernel::waiters::PollingFull;
 
@@ -403,15 +403,11 @@ pub(crate) async fn count(
         next_check_ms: transactions.kernel.settings.transactions.check_interval_ms,
         checks: checks.clone(),
     };
-    let command = Command::CountTransactionChecks(command).encode(transactions.kernel.now());
-    match transactions.kernel.propose(command).await? {
-        Answer::Transactions(_) => {
-            transactions.check_back.asked(checks.iter().map(|check| check.transaction));
-            new.into_iter().for_each(|asked| transactions.check_back.waits_for_answer(asked, true));
-            Ok(GroupResponse::Done)
-        }
-        other => Err(unexpected("CountTransactionChecks", &other)),
-    }
+    let command = Typed::CountTransactionChecks(command).encode(transactions.kernel.now());
+    transactions.kernel.propose(command).await??;
+    transactions.check_back.asked(checks.iter().map(|check| check.transaction));
+    new.into_iter().for_each(|asked| transactions.check_back.waits_for_answer(asked, true));
+    Ok(GroupResponse::Done)
 }
 
 /// Looks at the schedule for as long as the group lives, and works while this node leads.
@@ -488,7 +484,7 @@ async fn look(transactions: &Transactions) {
             .iter()
             .map(|open| state::TransactionCheck { transaction: open.id, number: open.checks })
             .collect();
-        let command = Command::ParkTransactions(ParkTransactions { transactions: exhausted })
+        let command = Typed::ParkTransactions(ParkTransactions { transactions: exhausted })
             .encode(transactions.kernel.now());
         match transactions.kernel.propose(command).await {
             Ok(_) => tracing::warn!(

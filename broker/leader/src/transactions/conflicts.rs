@@ -14,14 +14,14 @@ use ledgermq_proto::admin::resolve_transaction_request::Action;
 use ledgermq_proto::admin::transaction_conflict::Kind;
 use ledgermq_proto::peer::TransactionResolution;
 use ledgermq_state::{
-    Answer, Command, ConflictListing, Decision, DecisionSource, EndTransaction, HalfRecord, MessageIdHash,
-    RecordTransactionConflict, Resolution, StoredMessage, TransactionConflict, TransactionRef,
+    ConflictListing, Decision, DecisionSource, EndTransaction, HalfRecord, MessageIdHash,
+    RecordTransactionConflict, Resolution, StoredMessage, TransactionConflict, TransactionRef, Typed,
 };
 
 use super::Transactions;
 use super::transaction::{page_size, topic_name};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::records::record_at;
 
 const LOG_TARGET: &str = log_target!("transaction_conflicts");
@@ -31,20 +31,20 @@ pub(super) async fn report(kernel: &Kernel, end: EndTransaction, was_decided: bo
     let (message_id, half) = read_half(kernel, &end).unzip();
     let message_id = message_id.unwrap_or_default();
     let command = RecordTransactionConflict { end, message_id: message_id.clone(), half };
-    let unlisted =
-        match kernel.propose(Command::RecordTransactionConflict(command).encode(kernel.now())).await {
-            Ok(Answer::ConflictRecorded(ConflictListing::Listed)) => None,
-            Ok(Answer::ConflictRecorded(ConflictListing::AlreadyListed | ConflictListing::NoConflict)) => {
-                return Ok(());
-            }
-            Ok(Answer::ConflictRecorded(ConflictListing::ListFull)) => {
-                Some("the list is full; publish or dismiss its entries".to_owned())
-            }
-            Ok(Answer::Refused(refusal)) => Some(refusal.to_string()),
-            Ok(other) => return Err(unexpected("RecordTransactionConflict", &other)),
-            Err(Ended::Refused(refused)) => Some(refused.message),
-            Err(not_executed) => return Err(not_executed),
-        };
+    let unlisted = match kernel.propose(Typed::RecordTransactionConflict(command).encode(kernel.now())).await
+    {
+        Ok(Ok(ConflictListing::Listed)) => None,
+        Ok(Ok(ConflictListing::AlreadyListed | ConflictListing::NoConflict)) => {
+            return Ok(());
+        }
+        Ok(Ok(ConflictListing::ListFull)) => {
+            Some("the list is full; publish or dismiss its entries".to_owned())
+        }
+        Ok(Err(refusal)) => Some(refusal.to_string()),
+
+        Err(Ended::Refused(refused)) => Some(refused.message),
+        Err(not_executed) => return Err(not_executed),
+    };
     let (topic, kind) = (topic_name(kernel, end.topic), label(kind_of(end.decision, was_decided)));
     let transaction = kernel.state.transaction_id(end.topic, end.transaction, end.message).encode();
     kernel.metrics.transaction_conflict(&topic, kind, unlisted.is_none());
@@ -145,22 +145,19 @@ pub(crate) async fn resolve(
     let (id, action) = (request.transaction_id.as_str(), request.action());
     let mut of = parse("transaction_id", id)?;
     let command = match action {
-        Action::Publish => Command::PublishRolledBack(of),
-        Action::Dismiss => Command::DismissTransactionConflict(of),
+        Action::Publish => Typed::PublishRolledBack(of),
+        Action::Dismiss => Typed::DismissTransactionConflict(of),
         Action::ResumeChecks => {
             // RocketMQ's tools name the offset at which a query found the record, which may be a relocated copy.
             of.transaction = kernel.state.identity_of(of.transaction);
-            Command::ResumeTransactionChecks(of)
+            Typed::ResumeTransactionChecks(of)
         }
         Action::Unspecified => {
             let message = "action: must be PUBLISH, DISMISS or RESUME_CHECKS";
             return Err(Refused::new(Code::BadRequest, message).into());
         }
     };
-    let resolution = match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::TransactionResolved(resolution) => resolution,
-        other => return Err(unexpected("ResolveTransaction", &other)),
-    };
+    let resolution = kernel.propose(command.encode(kernel.now())).await??;
     let (code, reason) = match resolution {
         Resolution::Done => {
             tracing::info!(

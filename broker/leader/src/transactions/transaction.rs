@@ -26,12 +26,12 @@ use ledgermq_edge::request::{
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::transaction::State;
 use ledgermq_state::{
-    Answer, Command, Decision, DecisionSource, EndTransaction, HalfAt, IndexEntry, MessageIdHash, NewHalf,
-    OpenTransaction, Record, Refusal, TopicId, TransactionQuery, TransactionRef, TransactionState,
+    Decision, DecisionSource, EndTransaction, HalfAt, IndexEntry, MessageIdHash, NewHalf, OpenTransaction,
+    Record, Refusal, TopicId, TransactionQuery, TransactionRef, TransactionState, Typed,
 };
 
 use super::{Transactions, conflicts};
-use crate::kernel::errors::{Ended, refused, unexpected};
+use crate::kernel::errors::{Ended, refused};
 use crate::kernel::records::read_record;
 use crate::kernel::{Kernel, delivered, shared_entries};
 
@@ -125,16 +125,15 @@ pub(crate) async fn end(
             asked::DecisionSource::Administrator => DecisionSource::Administrator,
         },
     };
-    let answer = shared_entries::propose(&transactions.kernel, &Command::EndTransaction(command)).await?;
+    let answer = shared_entries::propose(&transactions.kernel, &Typed::EndTransaction(command)).await?;
     let ended = match answer {
-        Answer::TransactionEnded(ended) => ended,
-        Answer::Refused(unknown @ Refusal::TransactionUnknown) => {
+        Ok(ended) => ended,
+        Err(unknown @ Refusal::TransactionUnknown) => {
             return reject(&transactions.kernel, command, false, refused(unknown, "")).await;
         }
-        Answer::Refused(refusal) => {
+        Err(refusal) => {
             return Err(refused(refusal, end.topic.as_ref().map_or("", TopicName::as_str)).into());
         }
-        other => return Err(unexpected("EndTransaction", &other)),
     };
     transactions.check_back.ended(end.id.half);
     if ended.decision != decision {

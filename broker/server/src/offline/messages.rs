@@ -22,17 +22,15 @@ use ledgermq_common::{LogIndex, PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_raft_store::EntryId;
 use ledgermq_raft_store::offline::{Step, StoppedLog, StoredSnapshot};
 use ledgermq_raft_store::store::{EntryKind, StoredEntry};
-use ledgermq_state::command::AppendedMessage;
-use ledgermq_state::command::WithRecords;
+use ledgermq_state::command::{AppendedMessage, WithRecords};
 use ledgermq_state::{
-    Answer, BrokerState, Command, Decision, DeviceAnswer, Owed, Placed, RecallOutcome, Resolution, Span,
-    StoredMessage, TopicId,
+    Answer, BrokerState, Command, ConnectOutcome, Decision, Owed, Placed, PublishOutcome, RecallOutcome,
+    Resolution, Span, StoredMessage, TopicId,
 };
 
 use super::batches::{self, OpenBatches, Seen};
-use super::kept;
 use super::replay::{Replay, restore_base};
-use super::{OfflineError, SourceLog};
+use super::{OfflineError, SourceLog, kept};
 
 #[derive(Debug, Default)]
 pub struct Filter {
@@ -416,10 +414,11 @@ fn placement(command: &Command, answer: &Answer, mut position: usize) -> (bool, 
         }
     }
     let found = match answer {
-        Answer::Device(DeviceAnswer::Published { stored, .. } | DeviceAnswer::WillsPublished(stored)) => {
+        Answer::Published(PublishOutcome::Published { stored, .. }) | Answer::WillsPublished(stored) => {
             Some((stored.contains(&position), None))
         }
-        Answer::Device(DeviceAnswer::Fenced | DeviceAnswer::Stale) => Some((false, None)),
+        Answer::Published(PublishOutcome::Fenced)
+        | Answer::Connected(ConnectOutcome::Fenced | ConnectOutcome::Stale) => Some((false, None)),
         Answer::Refused(_) | Answer::BatchPartlyStored(_) => Some((false, None)),
         Answer::Stored(all) => all.get(position).map(|it| (!it.repeated, Some(it.offset))),
         Answer::Halves(all) => all.get(position).map(|it| (!it.repeated, None)),

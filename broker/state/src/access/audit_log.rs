@@ -5,7 +5,7 @@
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
-//! | `Audited` | `a` 3, number u64 | log time, deed, and the user before and after where it was about one; without secrets |
+//! | `Audited` | `a` 3, number u64 | log time, action, and the user before and after where it was about one; without secrets |
 //! | `AuditHead` | `a` 5 | [`AuditHead`] |
 //!
 //! Invariants:
@@ -21,7 +21,7 @@ use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 
 use super::commands::audit_log::{AppendAudit, AuditHead};
-use super::commands::users::{Deed, NoteDeed};
+use super::commands::users::{AuditedAction, NoteDeed};
 use super::{Access, HasAccess};
 use crate::encoding::encoded::Encoded;
 use crate::encoding::record::{alone, in_map};
@@ -35,8 +35,8 @@ use crate::kernel::state::State;
 use crate::names::TopicId;
 
 /// Of the ring.
-pub(crate) const DEEDS_MAX: usize = 10_000;
-pub(crate) const DEEDS_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const OUTBOX_EVENTS_MAX: usize = 10_000;
+pub(crate) const OUTBOX_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct AuditLog {
@@ -50,7 +50,7 @@ pub(crate) struct AuditLog {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audited {
     pub at: UnixMillis,
-    pub deed: Deed,
+    pub action: AuditedAction,
     pub before: Option<Arc<User>>,
     pub after: Option<Arc<User>>,
 }
@@ -58,16 +58,16 @@ pub struct Audited {
 impl Encoded for Audited {
     fn put(&self, out: &mut BytesMut) {
         self.at.put(out);
-        self.deed.put(out);
+        self.action.put(out);
         for user in [&self.before, &self.after] {
             Vec::from_iter(user.clone()).put(out);
         }
     }
 
     fn read(reader: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let (at, deed) = (Encoded::read(reader, "at")?, Encoded::read(reader, "deed")?);
+        let (at, action) = (Encoded::read(reader, "at")?, Encoded::read(reader, "action")?);
         let mut user = |field| Vec::<Arc<User>>::read(reader, field).map(|mut users| users.pop());
-        Ok(Self { at, deed, before: user("before")?, after: user("after")? })
+        Ok(Self { at, action, before: user("before")?, after: user("after")? })
     }
 }
 
@@ -104,10 +104,10 @@ impl Access {
         kernel.topic_config(topic).deletes_by_age() && !self.is_audit_topic(topic)
     }
 
-    pub(crate) fn note_deed(&mut self, kernel: &mut Kernel, command: NoteDeed) {
+    pub(crate) fn record_action(&mut self, kernel: &mut Kernel, command: NoteDeed) {
         self.remember(
             kernel,
-            Audited { at: kernel.scalars.now, deed: command.deed, before: None, after: None },
+            Audited { at: kernel.scalars.now, action: command.action, before: None, after: None },
         );
     }
 
@@ -116,7 +116,8 @@ impl Access {
         self.audit.load(number, Arc::new(audited));
         kernel.dirty.insert(RecordKey::Audited(number));
         let is_full = |log: &AuditLog| {
-            log.outbox.len() > DEEDS_MAX || (log.outbox_bytes > DEEDS_BYTES_MAX && log.outbox.len() > 1)
+            log.outbox.len() > OUTBOX_EVENTS_MAX
+                || (log.outbox_bytes > OUTBOX_BYTES_MAX && log.outbox.len() > 1)
         };
         while !self.audit.head.exists() && is_full(&self.audit) {
             self.drop_oldest_event(kernel);
@@ -166,8 +167,8 @@ impl<S: HasAccess> State<S> {
     /// The events of the outbox, the newest first, from the one before `before`.
     pub fn audited(&self, before: Option<u64>, max: usize) -> Vec<(u64, Arc<Audited>)> {
         let applied = self.applied_state();
-        let deeds = applied.access().audit.outbox.range(..before.unwrap_or(u64::MAX));
-        deeds.rev().take(max).map(|(number, audited)| (*number, Arc::clone(audited))).collect()
+        let events = applied.access().audit.outbox.range(..before.unwrap_or(u64::MAX));
+        events.rev().take(max).map(|(number, audited)| (*number, Arc::clone(audited))).collect()
     }
 }
 

@@ -35,7 +35,7 @@ impl Access {
         command: ChangeQuota,
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
-        let ChangeQuota { deed, key, limits } = command;
+        let ChangeQuota { action, key, limits } = command;
         let (exists, count) = (self.quotas.rules.contains_key(&key), self.quotas.rules.len());
         match limits {
             None if !exists => return Err(Refusal::QuotaUnknown),
@@ -46,7 +46,7 @@ impl Access {
         self.quotas.version = kernel.applying_index.get();
         kernel.dirty.insert(RecordKey::Quotas(Alone));
         effects.access = true;
-        self.note_deed(kernel, NoteDeed { deed });
+        self.record_action(kernel, NoteDeed { action });
         Ok(())
     }
 }

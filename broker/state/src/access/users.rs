@@ -82,7 +82,7 @@ impl Access {
         command: ChangeAccess,
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
-        let ChangeAccess { deed, user: name, change } = command;
+        let ChangeAccess { action, user: name, change } = command;
         let id = self.principals.names.get(&name).copied();
         let before = id.and_then(|id| self.principals.users.get(&id)).cloned();
         if before.is_none() && self.principals.users.len() >= USERS_MAX {
@@ -112,7 +112,7 @@ impl Access {
             user.map(|user| Arc::new(User { secret: Vec::new(), ..Arc::unwrap_or_clone(user) }))
         };
         let (before, after) = (without_secret(before), without_secret(after));
-        self.remember(kernel, Audited { at: kernel.scalars.now, deed, before, after });
+        self.remember(kernel, Audited { at: kernel.scalars.now, action, before, after });
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Access {
         command: ChangeRole,
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
-        let ChangeRole { deed, role: name, change } = command;
+        let ChangeRole { action, role: name, change } = command;
         if let RoleChange::Grant(members) = &change
             && local_users(members).any(|user| self.principals.user(user).is_none())
         {
@@ -140,7 +140,7 @@ impl Access {
         };
         kernel.dirty.insert(RecordKey::AccessRole(id));
         self.note_access_change(kernel, vec![Named::Role(name)], effects);
-        self.note_deed(kernel, NoteDeed { deed });
+        self.record_action(kernel, NoteDeed { action });
         Ok(())
     }
 

@@ -100,12 +100,10 @@ impl Batches {
         kernel: &mut Kernel,
         topic: TopicId,
         queue: QueueId,
-        producer: u64,
-        epoch: u16,
-        is_commit: bool,
+        marker: SpanMarker,
         effects: &mut Effects,
     ) -> Option<u64> {
-        let content = SpanContent::Marker(SpanMarker { producer, epoch, is_commit });
+        let content = SpanContent::Marker(marker);
         let (physical, stored_at) = (kernel.applying_at, kernel.scalars.now);
         let span = Span { first: 0, count: 1, physical, record_bytes: 0, tag_code: 0, stored_at, content };
         self.append_span(kernel, topic, queue, span, effects)

@@ -20,6 +20,7 @@ use crate::defects::{self, Defect};
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::in_map;
 use crate::encoding::record_keys::RecordKey;
+use crate::index::consume_queue::span::SpanMarker;
 use crate::kernel::Kernel;
 use crate::kernel::effects::Effects;
 use crate::kernel::inconsistency::{Inconsistency, require};
@@ -206,7 +207,13 @@ impl Batches {
         }
         let Participation { incarnation, queues, .. } = self.participant.remove(producer).unwrap_or_default();
         for ((topic, queue), ranges) in queues {
-            self.append_marker(kernel, topic, QueueId(queue), producer, epoch, is_commit, effects);
+            self.append_marker(
+                kernel,
+                topic,
+                QueueId(queue),
+                SpanMarker { producer, epoch, is_commit },
+                effects,
+            );
             if is_commit || defects::is_active(Defect::AbortForgotten) {
                 continue;
             }

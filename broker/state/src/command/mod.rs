@@ -21,7 +21,7 @@ pub use self::operation_step::OperationStep;
 pub use self::shared_steps::{DeliverySteps, SharedSteps, encode_steps};
 pub use crate::access::commands::audit_log::{AppendAudit, AuditHead, encode_append_audit};
 pub use crate::access::commands::quota::ChangeQuota;
-pub use crate::access::commands::users::{ChangeAccess, ChangeRole, Deed, NoteDeed};
+pub use crate::access::commands::users::{AuditedAction, ChangeAccess, ChangeRole, NoteDeed};
 pub use crate::batches::commands::{AppendBatches, BeginTransaction, Marker, ProducerEpoch};
 pub use crate::delivery::commands::dead_letter::{DeadLetter, Letter, RedriveDeadLetters, RedrivenLetter};
 pub use crate::delivery::commands::drain::{DrainGeneration, HoldMessageGroups};
@@ -113,6 +113,11 @@ macro_rules! commands {
         #[derive(Debug, Clone, PartialEq)]
         pub enum Command {
             $($kind($body),)*
+        }
+
+        /// The body of each command, by the name of the command.
+        pub(crate) mod bodies {
+            $(pub(crate) type $kind = $crate::command::$body;)*
         }
 
         impl Command {

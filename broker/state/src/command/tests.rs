@@ -469,11 +469,14 @@ fn access() -> impl Strategy<Value = Command> {
         (policy(), vec(resource(), 0..4))
             .prop_map(|(policy, resources)| Change::DeleteRules { policy, resources }),
     ];
-    let deed =
-        ("[a-z]{0,5}", "[0-9.]{0,9}", "[a-z ]{0,9}").prop_map(|(by, from, what)| Deed { by, from, what });
-    (deed, "[a-z]{1,5}", proptest::option::of(change)).prop_map(|(deed, user, change)| match change {
-        Some(change) => Command::ChangeAccess(ChangeAccess { deed, user, change }),
-        None => Command::NoteDeed(NoteDeed { deed }),
+    let action = ("[a-z]{0,5}", "[0-9.]{0,9}", "[a-z ]{0,9}").prop_map(|(by, from, what)| AuditedAction {
+        by,
+        from,
+        what,
+    });
+    (action, "[a-z]{1,5}", proptest::option::of(change)).prop_map(|(action, user, change)| match change {
+        Some(change) => Command::ChangeAccess(ChangeAccess { action, user, change }),
+        None => Command::NoteDeed(NoteDeed { action }),
     })
 }
 

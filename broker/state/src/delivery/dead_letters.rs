@@ -163,7 +163,14 @@ impl Delivery {
             .letters
             .iter()
             .map(|letter| {
-                self.redrive_one(kernel, storage, command.consumer_group, letters, redriver, *letter, effects)
+                self.redrive_one(
+                    kernel,
+                    storage,
+                    command.consumer_group,
+                    (letters, redriver),
+                    *letter,
+                    effects,
+                )
             })
             .collect();
         Ok(outcomes)
@@ -201,8 +208,7 @@ impl Delivery {
         kernel: &mut Kernel,
         storage: &Storage,
         group: ConsumerGroupId,
-        letters: TopicId,
-        redriver: ConsumerGroupId,
+        (letters, redriver): (TopicId, ConsumerGroupId),
         letter: RedrivenLetter,
         effects: &mut Effects,
     ) -> DeliveryOutcome {
@@ -228,8 +234,7 @@ impl Delivery {
             storage,
             group,
             (letter.topic, letter.queue, letter.offset),
-            0,
-            source,
+            (0, source),
             effects,
         );
         DeliveryOutcome::Done
@@ -242,8 +247,7 @@ impl Delivery {
         storage: &Storage,
         group: ConsumerGroupId,
         (topic, queue, offset): (TopicId, QueueId, QueueOffset),
-        attempt: u32,
-        source: Option<Source>,
+        (attempt, source): (u32, Option<Source>),
         effects: &mut Effects,
     ) -> Offered {
         let (queue, offset) = (queue.get(), offset.get());

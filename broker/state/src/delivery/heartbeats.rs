@@ -142,7 +142,7 @@ impl LockPlan {
 
 impl<S: HasDelivery> State<S> {
     /// This node leads from now on, and has applied what the leaders before it proposed.
-    pub fn forget_heard(&self) {
+    pub fn forget_heartbeats(&self) {
         *S::heartbeats(&self.local).last.lock() = LastHeartbeats::default();
     }
 

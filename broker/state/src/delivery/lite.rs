@@ -31,6 +31,7 @@ use super::Delivery;
 use super::commands::lite::{
     AppendLite, ExpireLite, GroupAttributes, LiteAction, LiteStart, SetGroupAttributes, SyncLite,
 };
+use super::ends::QueueOfGroup;
 use super::progress::{Progress, Subscription};
 use super::results::LiteSynced;
 use crate::encoding::encoded::encoded_fields;
@@ -193,7 +194,13 @@ impl Delivery {
                 }
                 for &queue in after.reads.difference(&before.reads) {
                     let evicted = attributes.exclusive
-                        && self.take_over(kernel, group, topic, queue, client, &mut synced.evicted, effects);
+                        && self.take_over(
+                            kernel,
+                            (group, topic, queue),
+                            client,
+                            &mut synced.evicted,
+                            effects,
+                        );
                     let start = named.get(&queue).copied().unwrap_or(LiteStart::Max);
                     self.begin_lite(
                         kernel,
@@ -283,9 +290,7 @@ impl Delivery {
     fn take_over(
         &mut self,
         kernel: &mut Kernel,
-        group: ConsumerGroupId,
-        topic: TopicId,
-        queue: u32,
+        (group, topic, queue): QueueOfGroup,
         by: ClientHash,
         evicted: &mut u32,
         effects: &mut Effects,

@@ -38,7 +38,7 @@ use super::Delivery;
 use super::commands::send_back::{REFERENCE_AT, SendBack, TakeRetries, TakenRetry};
 use super::dead_letters::{DEAD_LETTER_QUEUE, Offered};
 use super::results::{DeliveryOutcome, SendBackOutcome};
-use crate::encoding::record_keys::RecordKey;
+use crate::encoding::record_keys::{RecordKey, TimerKey};
 use crate::index::consume_queue::span::IndexEntry;
 use crate::kernel::Kernel;
 use crate::kernel::commands::naming::{CreateTopic, TopicSettings};
@@ -46,7 +46,7 @@ use crate::kernel::effects::Effects;
 use crate::kernel::refusal::Refusal;
 use crate::kernel::window::{TIMER_QUEUE, WindowEntry, WindowKey};
 use crate::message::reference::DeadLetterReason;
-use crate::names::{ConsumerGroupId, TimerKey, TopicId};
+use crate::names::{ConsumerGroupId, TopicId};
 use crate::storage::Storage;
 use crate::timers::Timers;
 use crate::timers::queue::Timer;
@@ -175,7 +175,7 @@ impl Delivery {
             return DeliveryOutcome::AlreadyConsumed;
         }
         let place = (taken.topic, taken.queue, taken.offset);
-        match self.offer_again(kernel, storage, group, place, taken.attempts, None, effects) {
+        match self.offer_again(kernel, storage, group, place, (taken.attempts, None), effects) {
             Offered::Yes => DeliveryOutcome::Done,
             Offered::TopicGone => DeliveryOutcome::TopicUnknown,
             // As any message that a group had not read by then.

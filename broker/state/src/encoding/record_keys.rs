@@ -10,9 +10,10 @@
 use std::fmt::Debug;
 
 use ledgermq_common::PhysicalOffset;
+use ledgermq_common::clock::UnixMillis;
 
-use super::encoded::KeyPart;
-use crate::names::{CatalogId, ClientHash, ConsumerGroupId, MessageIdHash, TimerKey, TopicId};
+use super::encoded::{KeyPart, encoded_fields};
+use crate::names::{CatalogId, ClientHash, ConsumerGroupId, MessageIdHash, TopicId};
 
 /// Passes the table to a macro. Snapshots and digests have the records in this order. The feature level is the first,
 /// so that a reader knows whether it can read the others.
@@ -181,4 +182,23 @@ fn decode_key<K: KeyPart>(tag: &[u8], bytes: &[u8]) -> Option<K> {
     let mut rest = bytes.strip_prefix(tag)?;
     let key = K::take_key(&mut rest)?;
     rest.is_empty().then_some(key)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub(crate) struct TimerKey {
+    pub(crate) deliver_at: UnixMillis,
+    pub(crate) physical: PhysicalOffset,
+}
+
+encoded_fields!(TimerKey { deliver_at, physical });
+
+impl KeyPart for TimerKey {
+    fn put_key(self, out: &mut Vec<u8>) {
+        (self.deliver_at, self.physical).put_key(out);
+    }
+
+    fn take_key(from: &mut &[u8]) -> Option<Self> {
+        let (deliver_at, physical) = KeyPart::take_key(from)?;
+        Some(Self { deliver_at, physical })
+    }
 }

@@ -10,13 +10,13 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::BrokerState;
 use super::snapshot::Captured;
-use crate::encoding::record_keys::RecordKey;
+use crate::encoding::record_keys::{RecordKey, TimerKey};
 use crate::index::consume_queue::QueueKey;
 use crate::index::consume_queue::span::SpanContent;
 use crate::index::runs::sorted::Entry as _;
 use crate::kernel::scalars::Scalars;
 use crate::kernel::window_files::put_id;
-use crate::names::{TimerKey, TopicId};
+use crate::names::TopicId;
 use crate::storage::reads::Isolation;
 
 /// Index entries read at a time.

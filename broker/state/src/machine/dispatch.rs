@@ -6,20 +6,27 @@
 //! | the command is malformed | refused; the leader has a bug, a later leader must not trip over it too |
 //! | the command is of a newer version | [`CommandError`] to the caller, who ends the process |
 
+use std::sync::Arc;
+
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{FeatureLevel, PhysicalOffset};
 use ledgermq_raft_store::AppliedEntry;
 
 use super::applied::Applied;
-use crate::answer::Answer;
-use crate::command::Command;
+use crate::answer::{
+    Answer, BatchPartlyStored, BatchRefusal, ChangeOutcome, CommitOutcome, ConsumerGroupResult, DeadLettered,
+    DeliveryOutcome, Expired, Fired, Granted, HalfAt, JoinOutcome, LiteSynced, LockOutcome, RecallOutcome,
+    Scheduled, SendBackOutcome, TransactionEnd,
+};
+use crate::batches::participant::ParticipantOutcome;
 use crate::command::operation_step::OperationStep;
-use crate::command::shared_steps::{DeliverySteps, SharedSteps};
+use crate::command::{AppendHalves, Command, OpenShare, UnbindTopic};
 use crate::defects::{self, Defect};
 use crate::delivery::leases::LeaseChange;
 use crate::encoding::header::CommandError;
 use crate::encoding::record_keys::{Alone, RecordKey};
-use crate::kafka::coordinator::CoordinatorOutcome;
+use crate::kafka::coordinator::{CoordinatorOutcome, ProducerRejection};
+use crate::kafka::partition_groups::GroupOutcome;
 use crate::kernel::append::StoredAt;
 use crate::kernel::commands::feature_level::RaiseFeatureLevel;
 use crate::kernel::commands::naming::{TopicSettings, UpdateTopic};
@@ -31,9 +38,293 @@ use crate::kernel::window::MessageIdWindow;
 use crate::log_target::LOG_TARGET;
 use crate::message::append::AppendMessages;
 use crate::mqtt::commands::CloseShare;
-use crate::mqtt::results::DeviceAnswer;
+use crate::mqtt::results::{BindOutcome, ConnectOutcome, PublishOutcome, SubscribeOutcome};
+use crate::mqtt::sessions::DeviceSession;
+use crate::mqtt::shares::ShareGroups;
+use crate::names::{Generation, GroupMode};
+use crate::proposal::{Proposal, Typed, constructors};
 use crate::retention::apply::carry;
 use crate::storage::commands::seal::CopyRecord;
+use crate::transactions::conflicts::{ConflictListing, Resolution};
+
+/// A row is `Command(body) -> Variant(Result) = how it is applied`, where the variant of [`Answer`] carries the result.
+/// It defines an arm of `Applied::dispatch` and the constructors of [`Typed`] and [`Proposal`], so the compiler checks
+/// that apply and the leader agree about the type.
+macro_rules! dispatch {
+    (
+        $self:ident, $payload_at:ident, $effects:ident;
+        $($kind:ident($body:pat) -> $variant:ident $(($result:ty))? = $apply:expr;)*
+    ) => {
+        impl Applied {
+            fn dispatch(
+                &mut $self,
+                command: Command,
+                $payload_at: PhysicalOffset,
+                $effects: &mut Effects,
+            ) -> Result<Answer, Refusal> {
+                match command {
+                    $(Command::$kind($body) => Result::map($apply, dispatch!(@put $variant $($result)?)),)*
+                    // These two have no variant of their own.
+                    Command::OperationStep(step) => $self.operation_step(step, $effects),
+                    Command::StoreBatch(batch) => {
+                        let stored = $self.routing.store_batch(&mut $self.kernel, &batch, $payload_at, $effects)?;
+                        Ok(stored.map_or_else(Answer::BatchPartlyStored, Answer::Stored))
+                    }
+                }
+            }
+        }
+
+        $(constructors!($kind -> dispatch!(@type $($result)?), dispatch!(@take $variant $($result)?));)*
+    };
+    (@type) => { () };
+    (@type $result:ty) => { $result };
+    (@put $variant:ident) => { |()| Answer::$variant };
+    (@put $variant:ident $result:ty) => { Answer::$variant };
+    (@take $variant:ident) => { |answer| matches!(answer, Answer::$variant).then_some(()) };
+    (@take $variant:ident $result:ty) => {
+        |answer| if let Answer::$variant(result) = answer { Some(result) } else { None }
+    };
+}
+
+dispatch! {
+    self, payload_at, effects;
+
+    // kernel
+    AppendMessages(body) -> Stored(Vec<StoredAt>) = self.append_messages(&body, payload_at, effects);
+    CreateTopic(body) -> Topic(TopicResult) = self.kernel.create_topic(body);
+    UpdateTopic(body) -> Topic(TopicResult) = self.update_topic_settings(body);
+    DeleteTopic(body) -> Deleted(bool) = Ok(self.delete_topic(&body));
+    CreateConsumerGroup(body) -> ConsumerGroup(ConsumerGroupResult) =
+        Ok(self.kernel.create_consumer_group(body));
+    UpdateConsumerGroup(body) -> ConsumerGroup(ConsumerGroupResult) =
+        self.kernel.update_consumer_group(body);
+    DeleteConsumerGroup(body) -> Deleted(bool) = Ok(self.delete_consumer_group(&body.name));
+    BeginHistory(body) -> ConfigSet(bool) = Ok(self.begin_new_history(body));
+    RecordCut(body) -> ConfigSet(bool) = Ok(self.kernel.record_cut(body));
+    RecordPauses(body) -> ConfigSet(bool) = Ok(self.kernel.record_pauses(&body));
+    RewindTime(body) -> ConfigSet(bool) = Ok(self.rewind_time(body, effects));
+    SetTopicRetention(body) -> RetentionSet = self.kernel.set_topic_retention(body);
+    SetLiteTopic(body) -> Topic(TopicResult) = self.kernel.set_lite_topic(body);
+    RaiseFeatureLevel(body) -> FeatureLevel(FeatureLevel) = Ok(self.raise_feature_level(body));
+    CreateMixedTopic(body) -> Topic(TopicResult) = self.kernel.create_mixed_topic(body);
+    SetMixedTopic(body) -> Topic(TopicResult) = self.kernel.set_mixed_topic(body);
+    ConfigureTopic(body) -> Topic(TopicResult) = self.configure_topic(body, effects);
+    SetRevokedPerm(body) -> ConfigSet(bool) = Ok(self.kernel.set_revoked_perm(body));
+    SetKvConfig(body) -> ConfigSet(bool) = Ok(self.kernel.set_kv_config(body));
+    SetRoster(body) -> RosterSet(bool) = Ok(self.kernel.set_roster(body));
+    AutoCreateConsumerGroup(body) -> ConsumerGroup(ConsumerGroupResult) =
+        Ok(self.kernel.auto_create_consumer_group(body));
+
+    // routing
+    PrepareGeneration(body) -> Generation(Generation) = self.prepare_next_generation(body);
+    CloseGeneration(body) -> Generation(Generation) = self.routing.close_generation(&mut self.kernel, body);
+    OpenGeneration(body) -> Generation(Generation) = self.routing.open_generation(&mut self.kernel, body);
+    AdvanceRemoval(body) -> Noted = { self.routing.advance_removal(&mut self.kernel, body); Ok(()) };
+    HandOverSends(body) -> Noted = { self.routing.hand_over_sends(&mut self.kernel, &body); Ok(()) };
+    AppendInOrder(body) -> Stored(Vec<StoredAt>) =
+        self.routing.append_in_order(&mut self.kernel, &body, payload_at, effects);
+    JoinTopic(body) -> Topic(TopicResult) = self.routing.join_topic(&mut self.kernel, body);
+
+    // access
+    ChangeAccess(body) -> Noted = self.access.change_access(&mut self.kernel, body, effects);
+    ChangeRole(body) -> Noted = self.access.change_role(&mut self.kernel, body, effects);
+    NoteDeed(body) -> Noted = { self.access.record_action(&mut self.kernel, body); Ok(()) };
+    AppendAudit(body) -> Noted = self.access.append_audit(&mut self.kernel, body, payload_at, effects);
+    ChangeQuota(body) -> Noted = self.access.change_quota(&mut self.kernel, body, effects);
+
+    // transactions
+    AppendHalves(body) -> Halves(Vec<HalfAt>) = self.append_halves(&body, payload_at, effects);
+    EndTransaction(body) -> TransactionEnded(TransactionEnd) =
+        self.transactions.end_transaction(&mut self.kernel, &body, effects);
+    CountTransactionChecks(body) -> Transactions(u32) =
+        Ok(self.transactions.count_checks(&mut self.kernel, &body));
+    ParkTransactions(body) -> Transactions(u32) = Ok(self.transactions.park(&mut self.kernel, &body));
+    RecordTransactionConflict(body) -> ConflictRecorded(ConflictListing) =
+        self.transactions.record_conflict(&mut self.kernel, body);
+    PublishRolledBack(body) -> TransactionResolved(Resolution) =
+        self.transactions.publish_rolled_back(&mut self.kernel, body, effects);
+    DismissTransactionConflict(body) -> TransactionResolved(Resolution) =
+        Ok(self.transactions.dismiss_conflict(&mut self.kernel, body));
+    ResumeTransactionChecks(body) -> TransactionResolved(Resolution) =
+        Ok(self.transactions.resume_checks(&mut self.kernel, body));
+
+    // timers
+    AppendDelayed(body) -> Scheduled(Vec<Scheduled>) =
+        self.timers.append_delayed(&mut self.kernel, &body, payload_at, effects);
+    FireTimers(body) -> Fired(Fired) = Ok(self.timers.fire(&mut self.kernel, body, effects));
+    RecallTimer(body) -> Recalled(RecallOutcome) = Ok(self.timers.recall(&mut self.kernel, body));
+    CarryRetry(body) -> Carried(u32) = Ok(self.timers.carry_retry(&mut self.kernel, &body, payload_at));
+
+    // batches
+    BeginTransaction(body) -> Participated(ParticipantOutcome) =
+        Ok(self.batches.begin_transaction(&mut self.kernel, body));
+    WriteMarkers(body) -> Participated(ParticipantOutcome) =
+        Ok(self.batches.write_markers(&mut self.kernel, body, effects));
+    AppendBatches(body) -> BatchesAppended(Vec<Result<StoredAt, BatchRefusal>>) =
+        Ok(self.batches.append_batches(&mut self.kernel, &self.routing, &body, effects));
+
+    // directory
+    BeginOperation(body) -> ConfigSet(bool) = Ok(self.directory.begin_operation(&mut self.kernel, body));
+    CompleteOperation(body) -> ConfigSet(bool) =
+        Ok(self.directory.complete_operation(&mut self.kernel, body, &mut self.kafka));
+    SetGroups(body) -> ConfigSet(bool) = Ok(self.directory.set_groups(&mut self.kernel, body));
+    ChangeCatalog(body) -> ConfigSet(bool) =
+        Ok(self.directory.change_catalog(&mut self.kernel, body, &mut self.kafka));
+    CreateConfiguredTopic(body) -> Topic(TopicResult) =
+        self.directory.create_configured_topic(&mut self.kernel, body, effects);
+
+    // storage
+    RelocateQueue(body) -> Relocated(bool) =
+        self.storage.relocate(&mut self.kernel, &mut self.batches, &body);
+    SealQueues(body) -> Sealed(u32) =
+        Ok(self.storage.seal_queues(&mut self.kernel, &mut self.batches, &body));
+    CopyRecord(_) -> Copied(PhysicalOffset) = Ok(CopyRecord::record_at(payload_at));
+
+    // kafka
+    InitProducer(body) -> Coordinated(CoordinatorOutcome) =
+        coordinated(self.kafka.init_producer(&mut self.kernel, body));
+    ExtendTransaction(body) -> Coordinated(CoordinatorOutcome) =
+        coordinated(self.kafka.extend_transaction(&mut self.kernel, body));
+    AddTransactionOffsets(body) -> Coordinated(CoordinatorOutcome) =
+        coordinated(self.kafka.add_transaction_offsets(&mut self.kernel, body));
+    DecideTransaction(body) -> Coordinated(CoordinatorOutcome) =
+        coordinated(self.kafka.decide_transaction(&mut self.kernel, &body));
+    EndEpoch(body) -> Coordinated(CoordinatorOutcome) =
+        coordinated(self.kafka.end_epoch(&mut self.kernel, &body));
+    TimeOutTransaction(body) -> Coordinated(CoordinatorOutcome) =
+        Ok(self.kafka.time_out_transaction(&mut self.kernel, body.serial));
+    CompleteTransaction(body) -> Coordinated(CoordinatorOutcome) =
+        Ok(self.kafka.complete_transaction(&mut self.kernel, &self.directory, body.serial));
+    FollowHistory(body) -> ConfigSet(bool) = Ok(self.kafka.follow_history(&mut self.kernel, &body));
+    JoinPartitionGroup(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.join_partition_group(&mut self.kernel, body));
+    ReconcileMember(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.reconcile_member(&mut self.kernel, body));
+    ReturnToClassic(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.return_to_classic(&mut self.kernel, &body));
+    AssignPartitions(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.assign_partitions(&mut self.kernel, body));
+    LeavePartitionGroup(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.leave_partition_group(&mut self.kernel, &body));
+    ExpireGroupMembers(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.expire_group_members(&mut self.kernel, &body));
+    TimeOutRebalance(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.time_out_rebalance(&mut self.kernel, &body));
+    CommitPartitionOffsets(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.commit_partition_offsets(&mut self.kernel, &self.directory, &body));
+    DeletePartitionGroup(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.delete_partition_group(&mut self.kernel, &body.group));
+    DeletePartitionOffsets(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.delete_partition_offsets(&mut self.kernel, &self.directory, &body));
+    ExpirePartitionGroups(body) -> PartitionGroup(GroupOutcome) =
+        Ok(self.kafka.expire_partition_groups(&mut self.kernel, &body));
+
+    // delivery
+    LeaseMessages(body) -> Leased(Vec<Granted>) = self.delivery.lease(&mut self.kernel, &body);
+    AckMessages(body) -> Acked(Vec<DeliveryOutcome>) =
+        Ok(self.delivery.ack(&mut self.kernel, &body, effects));
+    ChangeInvisible(body) -> Changed(ChangeOutcome) =
+        Ok(self.delivery.change_invisible(&mut self.kernel, &body, LeaseChange::Move, effects));
+    DetachLease(body) -> Changed(ChangeOutcome) =
+        Ok(self.delivery.change_invisible(&mut self.kernel, &body, LeaseChange::Detach, effects));
+    ExtendLeases(body) -> Extended(Vec<DeliveryOutcome>) = Ok(self.delivery.extend(&mut self.kernel, &body));
+    ReleaseClient(body) -> Released(u32) = Ok(self.delivery.release_client(&mut self.kernel, body, effects));
+    LeaseInOrder(body) -> Leased(Vec<Granted>) =
+        self.delivery.lease_in_order(&mut self.kernel, &self.routing, &body);
+    DeadLetter(body) -> DeadLettered(DeadLettered) =
+        self.delivery.dead_letter(&mut self.kernel, &self.storage, &body, payload_at, effects);
+    RedriveDeadLetters(body) -> Redriven(Vec<DeliveryOutcome>) =
+        self.delivery.redrive(&mut self.kernel, &self.storage, &body, effects);
+    CommitOffset(body) -> OffsetCommitted(CommitOutcome) =
+        self.delivery.commit_offset(&mut self.kernel, body);
+    SetOffset(body) -> OffsetCommitted(CommitOutcome) = self.delivery.set_offset(&mut self.kernel, body);
+    SetGroupOptions(body) -> ConsumerGroup(ConsumerGroupResult) =
+        self.delivery.set_group_options(&mut self.kernel, body);
+    ForbidTopic(body) -> ConfigSet(bool) = self.delivery.forbid_topic(&mut self.kernel, body);
+    ClearConsumerGroup(body) -> ConfigSet(bool) =
+        Ok(self.delivery.clear_consumer_group(&mut self.kernel, body));
+    ResetProgress(body) -> OffsetsSet(u32) =
+        self.delivery.reset_progress(&mut self.kernel, &self.routing, &self.storage, &body, effects);
+    SkipMessages(body) -> Skipped(u64) = self.delivery.skip_messages(&mut self.kernel, &body, effects);
+    AppendLite(body) -> Stored(Vec<StoredAt>) =
+        self.delivery.append_lite(&mut self.kernel, &body, payload_at, effects);
+    SetGroupAttributes(body) -> ConsumerGroup(ConsumerGroupResult) =
+        self.delivery.set_group_attributes(&mut self.kernel, body);
+    SyncLite(body) -> LiteSynced(LiteSynced) = self.delivery.sync_lite(&mut self.kernel, &body, effects);
+    ExpireLite(body) -> LiteExpired(u32) =
+        Ok(self.delivery.expire_lite(&mut self.kernel, &mut self.storage, &body));
+    SuspendDelivery(body) -> Changed(ChangeOutcome) =
+        Ok(self.delivery.change_invisible(&mut self.kernel, &body, LeaseChange::Suspend, effects));
+    DrainGeneration(body) -> Drained(bool) =
+        self.delivery.drain_generation(&mut self.kernel, &self.routing, body, effects);
+    HoldMessageGroups(body) -> Drained(bool) =
+        Ok(self.delivery.hold_message_groups(&mut self.kernel, &self.routing, body, effects));
+    SetFilters(body) -> FiltersSet = self.delivery.set_filters(&mut self.kernel, body, effects);
+    JoinGroup(body) -> Joined(JoinOutcome) = self.delivery.join_group(&mut self.kernel, body, effects);
+    LeaveGroup(body) -> Left(bool) = Ok(self.delivery.leave_group(&mut self.kernel, body, effects));
+    LockQueues(body) -> QueuesLocked(Vec<LockOutcome>) = self.delivery.lock_queues(&mut self.kernel, &body);
+    ContestLocks(body) -> LocksContested = { self.delivery.contest_locks(&mut self.kernel, &body); Ok(()) };
+    UnlockQueues(body) -> QueuesUnlocked(u32) =
+        Ok(self.delivery.unlock_queues(&mut self.kernel, &body, effects));
+    SetGroupMode(body) -> GroupMode(GroupMode) =
+        self.delivery.set_group_mode(&mut self.kernel, &self.routing, &self.storage, body, effects);
+    SendBack(body) -> SentBack(SendBackOutcome) =
+        self.delivery.send_back(&mut self.kernel, &mut self.timers, &body, payload_at, effects);
+    TakeRetries(body) -> RetriesTaken(Vec<DeliveryOutcome>) =
+        self.delivery.take_retries(&mut self.kernel, &self.storage, &body, effects);
+    SetPops(body) -> ConsumerGroup(ConsumerGroupResult) =
+        self.delivery.set_pops(&mut self.kernel, body, effects);
+    ExpireConsumerGroups(body) -> ConsumerGroupsExpired(Vec<String>) =
+        Ok(self.delivery.expire_consumer_groups(&mut self.kernel, &body));
+
+    // mqtt
+    ConnectDevice(body) -> Connected(ConnectOutcome) =
+        Ok(self.mqtt.connect_device(&mut self.kernel, body, effects));
+    PublishFromDevice(body) -> Published(PublishOutcome) =
+        Ok(self.mqtt.publish_from_device(&mut self.kernel, body, effects));
+    ChangeSubscriptions(body) -> Subscribed(SubscribeOutcome) =
+        Ok(self.mqtt.change_subscriptions(&mut self.kernel, &self.batches, &body));
+    ReportProgress(body) -> Reported(Vec<u64>) = Ok(self.mqtt.report_progress(&mut self.kernel, body));
+    DisconnectDevices(body) -> Disconnected(Vec<Arc<DeviceSession>>) =
+        Ok(self.mqtt.disconnect_devices(&mut self.kernel, body));
+    PublishWills(body) -> WillsPublished(Vec<usize>) =
+        Ok(self.mqtt.publish_wills(&mut self.kernel, &body, effects));
+    ExpireDevices(body) -> SessionsChanged(bool) = Ok(self.mqtt.expire_devices(&mut self.kernel, body));
+    BindTopic(body) -> Bound(BindOutcome) =
+        Ok(self.mqtt.bind_topic(&mut self.kernel, &mut self.access, &body, effects));
+    UnbindTopic(body) -> Bound(BindOutcome) = self.unbind_topic(&body, effects);
+    SettleStreams(body) -> Bound(BindOutcome) = Ok(self.mqtt.settle_streams(&mut self.kernel, &body));
+    LimitSessions(body) -> SessionsChanged(bool) = Ok(self.mqtt.limit_sessions(&mut self.kernel, &body));
+    KeepForSessions(body) -> SessionsChanged(bool) = Ok(self.mqtt.keep_for_sessions(&mut self.kernel, body));
+    EndDeviceSession(body) -> SessionEnded(Option<Vec<Arc<DeviceSession>>>) =
+        Ok(self.mqtt.end_device_session(&mut self.kernel, body));
+    DeleteRetained(body) -> SessionsChanged(bool) = Ok(self.mqtt.delete_retained(&mut self.kernel, &body));
+    OpenShare(body) -> SessionsChanged(bool) = self.open_share(body, effects);
+    CloseShare(body) -> SessionsChanged(bool) = Ok(self.close_share_and_its_group(&body));
+
+    // retention
+    ExpireMessages(body) -> Expired(Expired) = self.expire_messages(&body, effects);
+    CarryRecords(body) -> Carried(u32) =
+        Ok(carry(&mut self.kernel, &self.transactions, &self.timers, &body, payload_at));
+    ReleaseLog(body) -> LogReleased(PhysicalOffset) = Ok(self.release_log(body));
+
+    // entries with several commands
+    DeliverySteps(body) -> Steps(Vec<Answer>) = Ok(self.execute_steps(body.steps, payload_at, effects));
+    SharedSteps(body) -> Steps(Vec<Answer>) = Ok(self.execute_steps(body.steps, payload_at, effects));
+}
+
+constructors!(OperationStep -> Answer, Some);
+constructors!(StoreBatch -> Result<Vec<StoredAt>, BatchPartlyStored>, |answer| match answer {
+    Answer::Stored(stored) => Some(Ok(stored)),
+    Answer::BatchPartlyStored(partly) => Some(Err(partly)),
+    _ => None,
+});
+
+fn coordinated(
+    outcome: Result<CoordinatorOutcome, ProducerRejection>,
+) -> Result<CoordinatorOutcome, Refusal> {
+    Ok(outcome.unwrap_or_else(CoordinatorOutcome::Rejected))
+}
 
 impl Applied {
     pub(super) fn apply(
@@ -130,14 +421,14 @@ impl Applied {
             Some(command) => self.execute(*command, self.kernel.applying_at, effects),
             None => Answer::ConfigSet(true),
         };
-        let has_created = matches!(answer, Answer::Topic { created: true, .. });
+        let has_created = matches!(answer, Answer::Topic(TopicResult { created: true, .. }));
         self.directory.end_step(&mut self.kernel, fence, has_created, effects)?;
         Ok(answer)
     }
 
-    fn close_share_and_its_group(&mut self, command: &CloseShare) -> DeviceAnswer {
+    fn close_share_and_its_group(&mut self, command: &CloseShare) -> bool {
         let is_open = self.mqtt.close_share(&mut self.kernel, command);
-        DeviceAnswer::Changed(is_open && self.delete_consumer_group(&command.consumer_group))
+        is_open && self.delete_consumer_group(&command.consumer_group)
     }
 
     /// The level never decreases, because what was written at it stays.
@@ -174,451 +465,57 @@ impl Applied {
             }
         }
     }
-}
 
-impl Applied {
-    fn execute(&mut self, command: Command, payload_at: PhysicalOffset, effects: &mut Effects) -> Answer {
+    pub(super) fn execute(
+        &mut self,
+        command: Command,
+        payload_at: PhysicalOffset,
+        effects: &mut Effects,
+    ) -> Answer {
         if self.kernel.feature_level() < command.feature_level() {
             return Answer::Refused(Refusal::Malformed);
         }
         if self.has_handed_over_sends_of(&command) {
             return Answer::Refused(Refusal::GenerationEnded);
         }
-        let result = match command {
-            Command::AppendMessages(command) => {
-                self.append_messages(&command, payload_at, effects).map(Answer::Stored)
-            }
-            Command::CreateTopic(command) => self.kernel.create_topic(command).map(Answer::from),
-            Command::UpdateTopic(command) => self.update_topic_settings(command).map(Answer::from),
-            Command::DeleteTopic(command) => Ok(Answer::Deleted(self.delete_topic(&command))),
-            Command::CreateConsumerGroup(command) => Ok(self.kernel.create_consumer_group(command).into()),
-            Command::UpdateConsumerGroup(command) => {
-                self.kernel.update_consumer_group(command).map(Answer::from)
-            }
-            Command::DeleteConsumerGroup(command) => {
-                Ok(Answer::Deleted(self.delete_consumer_group(&command.name)))
-            }
-            Command::LeaseMessages(command) => {
-                self.delivery.lease(&mut self.kernel, &command).map(Answer::Leased)
-            }
-            Command::AckMessages(command) => {
-                Ok(Answer::Acked(self.delivery.ack(&mut self.kernel, &command, effects)))
-            }
-            Command::ChangeInvisible(command) => Ok(Answer::Changed(self.delivery.change_invisible(
-                &mut self.kernel,
-                &command,
-                LeaseChange::Move,
-                effects,
-            ))),
-            Command::DetachLease(command) => Ok(Answer::Changed(self.delivery.change_invisible(
-                &mut self.kernel,
-                &command,
-                LeaseChange::Detach,
-                effects,
-            ))),
-            Command::DeliverySteps(DeliverySteps { steps }) | Command::SharedSteps(SharedSteps { steps }) => {
-                let steps = steps.into_iter();
-                Ok(Answer::Steps(steps.map(|step| self.execute(step, payload_at, effects)).collect()))
-            }
-            Command::ExtendLeases(command) => {
-                Ok(Answer::Extended(self.delivery.extend(&mut self.kernel, &command)))
-            }
-            Command::ReleaseClient(command) => {
-                Ok(Answer::Released(self.delivery.release_client(&mut self.kernel, command, effects)))
-            }
-            Command::LeaseInOrder(command) => {
-                self.delivery.lease_in_order(&mut self.kernel, &self.routing, &command).map(Answer::Leased)
-            }
-            Command::AppendHalves(command) => {
-                let answer = self
-                    .transactions
-                    .append_halves(&mut self.kernel, &command, payload_at)
-                    .map(Answer::Halves);
-                if defects::is_active(Defect::EarlyVisibility) {
-                    self.transactions.show_halves(&mut self.kernel, &command, payload_at, effects);
-                }
-                answer
-            }
-            Command::EndTransaction(command) => self
-                .transactions
-                .end_transaction(&mut self.kernel, &command, effects)
-                .map(Answer::TransactionEnded),
-            Command::CountTransactionChecks(command) => {
-                Ok(Answer::Transactions(self.transactions.count_checks(&mut self.kernel, &command)))
-            }
-            Command::ParkTransactions(command) => {
-                Ok(Answer::Transactions(self.transactions.park(&mut self.kernel, &command)))
-            }
-            Command::RecordTransactionConflict(command) => {
-                self.transactions.record_conflict(&mut self.kernel, command).map(Answer::ConflictRecorded)
-            }
-            Command::PublishRolledBack(of) => self
-                .transactions
-                .publish_rolled_back(&mut self.kernel, of, effects)
-                .map(Answer::TransactionResolved),
-            Command::DismissTransactionConflict(of) => {
-                Ok(Answer::TransactionResolved(self.transactions.dismiss_conflict(&mut self.kernel, of)))
-            }
-            Command::ResumeTransactionChecks(of) => {
-                Ok(Answer::TransactionResolved(self.transactions.resume_checks(&mut self.kernel, of)))
-            }
-            Command::InitProducer(command) => Ok(Answer::Coordinated(
-                self.kafka
-                    .init_producer(&mut self.kernel, command)
-                    .unwrap_or_else(CoordinatorOutcome::Rejected),
-            )),
-            Command::ExtendTransaction(command) => Ok(Answer::Coordinated(
-                self.kafka
-                    .extend_transaction(&mut self.kernel, command)
-                    .unwrap_or_else(CoordinatorOutcome::Rejected),
-            )),
-            Command::AddTransactionOffsets(command) => Ok(Answer::Coordinated(
-                self.kafka
-                    .add_transaction_offsets(&mut self.kernel, command)
-                    .unwrap_or_else(CoordinatorOutcome::Rejected),
-            )),
-            Command::DecideTransaction(command) => Ok(Answer::Coordinated(
-                self.kafka
-                    .decide_transaction(&mut self.kernel, &command)
-                    .unwrap_or_else(CoordinatorOutcome::Rejected),
-            )),
-            Command::EndEpoch(command) => Ok(Answer::Coordinated(
-                self.kafka.end_epoch(&mut self.kernel, &command).unwrap_or_else(CoordinatorOutcome::Rejected),
-            )),
-            Command::TimeOutTransaction(of) => {
-                Ok(Answer::Coordinated(self.kafka.time_out_transaction(&mut self.kernel, of.serial)))
-            }
-            Command::CompleteTransaction(of) => Ok(Answer::Coordinated(self.kafka.complete_transaction(
-                &mut self.kernel,
-                &self.directory,
-                of.serial,
-            ))),
-            Command::BeginTransaction(command) => {
-                Ok(Answer::Participated(self.batches.begin_transaction(&mut self.kernel, command)))
-            }
-            Command::WriteMarkers(marker) => {
-                Ok(Answer::Participated(self.batches.write_markers(&mut self.kernel, marker, effects)))
-            }
-            Command::BeginHistory(command) => Ok(Answer::ConfigSet(self.begin_new_history(command))),
-            Command::FollowHistory(command) => {
-                Ok(Answer::ConfigSet(self.kafka.follow_history(&mut self.kernel, &command)))
-            }
-            Command::RecordCut(cut) => Ok(Answer::ConfigSet(self.kernel.record_cut(cut))),
-            Command::RecordPauses(command) => Ok(Answer::ConfigSet(self.kernel.record_pauses(&command))),
-            Command::RewindTime(command) => Ok(Answer::ConfigSet(self.rewind_time(command, effects))),
-            Command::DeadLetter(command) => self
-                .delivery
-                .dead_letter(&mut self.kernel, &self.storage, &command, payload_at, effects)
-                .map(Answer::from),
-            Command::RedriveDeadLetters(command) => self
-                .delivery
-                .redrive(&mut self.kernel, &self.storage, &command, effects)
-                .map(Answer::Redriven),
-            Command::AppendDelayed(command) => self
-                .timers
-                .append_delayed(&mut self.kernel, &command, payload_at, effects)
-                .map(Answer::Scheduled),
-            Command::FireTimers(command) => Ok(self.timers.fire(&mut self.kernel, command, effects).into()),
-            Command::RecallTimer(command) => {
-                Ok(Answer::Recalled(self.timers.recall(&mut self.kernel, command)))
-            }
-            Command::CommitOffset(command) => {
-                self.delivery.commit_offset(&mut self.kernel, command).map(Answer::OffsetCommitted)
-            }
-            Command::SetOffset(command) => {
-                self.delivery.set_offset(&mut self.kernel, command).map(Answer::OffsetCommitted)
-            }
-            Command::SetGroupOptions(command) => {
-                self.delivery.set_group_options(&mut self.kernel, command).map(Answer::from)
-            }
-            Command::ForbidTopic(command) => {
-                self.delivery.forbid_topic(&mut self.kernel, command).map(Answer::ConfigSet)
-            }
-            Command::ClearConsumerGroup(command) => {
-                Ok(Answer::ConfigSet(self.delivery.clear_consumer_group(&mut self.kernel, command)))
-            }
-            Command::ResetProgress(command) => self
-                .delivery
-                .reset_progress(&mut self.kernel, &self.routing, &self.storage, &command, effects)
-                .map(Answer::OffsetsSet),
-            Command::SkipMessages(command) => {
-                self.delivery.skip_messages(&mut self.kernel, &command, effects).map(Answer::Skipped)
-            }
-            Command::ExpireMessages(command) => self.expire_messages(&command, effects).map(Answer::from),
-            Command::SetTopicRetention(command) => {
-                self.kernel.set_topic_retention(command).map(|()| Answer::RetentionSet)
-            }
-            Command::CarryRecords(command) => Ok(Answer::Carried(carry(
-                &mut self.kernel,
-                &self.transactions,
-                &self.timers,
-                &command,
-                payload_at,
-            ))),
-            Command::ReleaseLog(command) => Ok(Answer::LogReleased { below: self.release_log(command) }),
-            Command::AppendLite(command) => {
-                self.delivery.append_lite(&mut self.kernel, &command, payload_at, effects).map(Answer::Stored)
-            }
-            Command::SetGroupAttributes(command) => {
-                self.delivery.set_group_attributes(&mut self.kernel, command).map(Answer::from)
-            }
-            Command::SyncLite(command) => {
-                self.delivery.sync_lite(&mut self.kernel, &command, effects).map(Answer::LiteSynced)
-            }
-            Command::ExpireLite(command) => Ok(Answer::LiteExpired(self.delivery.expire_lite(
-                &mut self.kernel,
-                &mut self.storage,
-                &command,
-            ))),
-            Command::SetLiteTopic(command) => self.kernel.set_lite_topic(command).map(Answer::from),
-            Command::SuspendDelivery(command) => Ok(Answer::Changed(self.delivery.change_invisible(
-                &mut self.kernel,
-                &command,
-                LeaseChange::Suspend,
-                effects,
-            ))),
-            Command::PrepareGeneration(command) => {
-                self.prepare_next_generation(command).map(Answer::Generation)
-            }
-            Command::CloseGeneration(command) => {
-                self.routing.close_generation(&mut self.kernel, command).map(Answer::Generation)
-            }
-            Command::OpenGeneration(command) => {
-                self.routing.open_generation(&mut self.kernel, command).map(Answer::Generation)
-            }
-            Command::DrainGeneration(command) => self
-                .delivery
-                .drain_generation(&mut self.kernel, &self.routing, command, effects)
-                .map(Answer::Drained),
-            Command::HoldMessageGroups(command) => Ok(Answer::Drained(self.delivery.hold_message_groups(
-                &mut self.kernel,
-                &self.routing,
-                command,
-                effects,
-            ))),
-            Command::AdvanceRemoval(command) => {
-                self.routing.advance_removal(&mut self.kernel, command);
-                Ok(Answer::Noted)
-            }
-            Command::HandOverSends(command) => {
-                self.routing.hand_over_sends(&mut self.kernel, &command);
-                Ok(Answer::Noted)
-            }
-            Command::AppendInOrder(command) => self
-                .routing
-                .append_in_order(&mut self.kernel, &command, payload_at, effects)
-                .map(Answer::Stored),
-            Command::StoreBatch(command) => self
-                .routing
-                .store_batch(&mut self.kernel, &command, payload_at, effects)
-                .map(|stored| stored.map_or_else(Answer::BatchPartlyStored, Answer::Stored)),
-            Command::AppendBatches(command) => Ok(Answer::BatchesAppended(self.batches.append_batches(
-                &mut self.kernel,
-                &self.routing,
-                &command,
-                effects,
-            ))),
-            Command::RelocateQueue(command) => {
-                self.storage.relocate(&mut self.kernel, &mut self.batches, &command).map(Answer::Relocated)
-            }
-            Command::SealQueues(command) => {
-                Ok(Answer::Sealed(self.storage.seal_queues(&mut self.kernel, &mut self.batches, &command)))
-            }
-            Command::CopyRecord(_) => Ok(Answer::Copied(CopyRecord::record_at(payload_at))),
-            Command::SetFilters(command) => {
-                self.delivery.set_filters(&mut self.kernel, command, effects).map(|()| Answer::FiltersSet)
-            }
-            Command::RaiseFeatureLevel(command) => {
-                Ok(Answer::FeatureLevel(self.raise_feature_level(command)))
-            }
-            Command::JoinGroup(command) => {
-                self.delivery.join_group(&mut self.kernel, command, effects).map(Answer::Joined)
-            }
-            Command::LeaveGroup(command) => {
-                Ok(Answer::Left(self.delivery.leave_group(&mut self.kernel, command, effects)))
-            }
-            Command::LockQueues(command) => {
-                self.delivery.lock_queues(&mut self.kernel, &command).map(Answer::QueuesLocked)
-            }
-            Command::ContestLocks(command) => {
-                self.delivery.contest_locks(&mut self.kernel, &command);
-                Ok(Answer::LocksContested)
-            }
-            Command::UnlockQueues(command) => {
-                Ok(Answer::QueuesUnlocked(self.delivery.unlock_queues(&mut self.kernel, &command, effects)))
-            }
-            Command::SetGroupMode(command) => self
-                .delivery
-                .set_group_mode(&mut self.kernel, &self.routing, &self.storage, command, effects)
-                .map(Answer::GroupMode),
-            Command::SendBack(command) => self
-                .delivery
-                .send_back(&mut self.kernel, &mut self.timers, &command, payload_at, effects)
-                .map(Answer::SentBack),
-            Command::CarryRetry(command) => {
-                Ok(Answer::Carried(self.timers.carry_retry(&mut self.kernel, &command, payload_at)))
-            }
-            Command::TakeRetries(command) => self
-                .delivery
-                .take_retries(&mut self.kernel, &self.storage, &command, effects)
-                .map(Answer::RetriesTaken),
-            Command::CreateMixedTopic(command) => self.kernel.create_mixed_topic(command).map(Answer::from),
-            Command::SetMixedTopic(command) => self.kernel.set_mixed_topic(command).map(Answer::from),
-            Command::ConfigureTopic(command) => self.configure_topic(command, effects).map(Answer::from),
-            Command::SetRevokedPerm(command) => Ok(Answer::ConfigSet(self.kernel.set_revoked_perm(command))),
-            Command::SetKvConfig(command) => Ok(Answer::ConfigSet(self.kernel.set_kv_config(command))),
-            Command::BeginOperation(command) => {
-                Ok(Answer::ConfigSet(self.directory.begin_operation(&mut self.kernel, command)))
-            }
-            Command::CompleteOperation(command) => Ok(Answer::ConfigSet(self.directory.complete_operation(
-                &mut self.kernel,
-                command,
-                &mut self.kafka,
-            ))),
-            Command::SetGroups(list) => {
-                Ok(Answer::ConfigSet(self.directory.set_groups(&mut self.kernel, list)))
-            }
-            Command::OperationStep(step) => self.operation_step(step, effects),
-            Command::ChangeCatalog(command) => Ok(Answer::ConfigSet(self.directory.change_catalog(
-                &mut self.kernel,
-                command,
-                &mut self.kafka,
-            ))),
-            Command::CreateConfiguredTopic(command) => {
-                self.directory.create_configured_topic(&mut self.kernel, command, effects).map(Answer::from)
-            }
-            Command::JoinPartitionGroup(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.join_partition_group(&mut self.kernel, of)))
-            }
-            Command::ReconcileMember(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.reconcile_member(&mut self.kernel, of)))
-            }
-            Command::ReturnToClassic(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.return_to_classic(&mut self.kernel, &of)))
-            }
-            Command::AssignPartitions(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.assign_partitions(&mut self.kernel, of)))
-            }
-            Command::LeavePartitionGroup(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.leave_partition_group(&mut self.kernel, &of)))
-            }
-            Command::ExpireGroupMembers(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.expire_group_members(&mut self.kernel, &of)))
-            }
-            Command::TimeOutRebalance(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.time_out_rebalance(&mut self.kernel, &of)))
-            }
-            Command::CommitPartitionOffsets(of) => Ok(Answer::PartitionGroup(
-                self.kafka.commit_partition_offsets(&mut self.kernel, &self.directory, &of),
-            )),
-            Command::DeletePartitionGroup(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.delete_partition_group(&mut self.kernel, &of.group)))
-            }
-            Command::DeletePartitionOffsets(of) => Ok(Answer::PartitionGroup(
-                self.kafka.delete_partition_offsets(&mut self.kernel, &self.directory, &of),
-            )),
-            Command::ExpirePartitionGroups(of) => {
-                Ok(Answer::PartitionGroup(self.kafka.expire_partition_groups(&mut self.kernel, &of)))
-            }
-            Command::SetPops(command) => {
-                self.delivery.set_pops(&mut self.kernel, command, effects).map(Answer::from)
-            }
-            Command::ChangeAccess(command) => {
-                self.access.change_access(&mut self.kernel, command, effects).map(|()| Answer::Noted)
-            }
-            Command::ChangeRole(command) => {
-                self.access.change_role(&mut self.kernel, command, effects).map(|()| Answer::Noted)
-            }
-            Command::NoteDeed(command) => {
-                self.access.note_deed(&mut self.kernel, command);
-                Ok(Answer::Noted)
-            }
-            Command::AppendAudit(command) => self
-                .access
-                .append_audit(&mut self.kernel, command, payload_at, effects)
-                .map(|()| Answer::Noted),
-            Command::ConnectDevice(command) => {
-                Ok(Answer::Device(self.mqtt.connect_device(&mut self.kernel, command, effects)))
-            }
-            Command::PublishFromDevice(command) => {
-                Ok(Answer::Device(self.mqtt.publish_from_device(&mut self.kernel, command, effects)))
-            }
-            Command::ChangeSubscriptions(command) => {
-                Ok(Answer::Device(self.mqtt.change_subscriptions(&mut self.kernel, &self.batches, &command)))
-            }
-            Command::ReportProgress(command) => {
-                Ok(Answer::Device(self.mqtt.report_progress(&mut self.kernel, command)))
-            }
-            Command::DisconnectDevices(command) => {
-                Ok(Answer::Device(self.mqtt.disconnect_devices(&mut self.kernel, command)))
-            }
-            Command::PublishWills(command) => {
-                Ok(Answer::Device(self.mqtt.publish_wills(&mut self.kernel, &command, effects)))
-            }
-            Command::ExpireDevices(command) => {
-                Ok(Answer::Device(self.mqtt.expire_devices(&mut self.kernel, command)))
-            }
-            Command::BindTopic(command) => Ok(Answer::Device(self.mqtt.bind_topic(
-                &mut self.kernel,
-                &mut self.access,
-                &command,
-                effects,
-            ))),
-            Command::UnbindTopic(command) => self
-                .mqtt
-                .unbind_topic(
-                    &mut self.kernel,
-                    &self.routing,
-                    &mut self.access,
-                    &self.batches,
-                    &self.storage,
-                    &mut self.delivery,
-                    &command,
-                    effects,
-                )
-                .map(Answer::Device),
-            Command::SettleStreams(command) => {
-                Ok(Answer::Device(self.mqtt.settle_streams(&mut self.kernel, &command)))
-            }
-            Command::LimitSessions(command) => {
-                Ok(Answer::Device(self.mqtt.limit_sessions(&mut self.kernel, &command)))
-            }
-            Command::KeepForSessions(command) => {
-                Ok(Answer::Device(self.mqtt.keep_for_sessions(&mut self.kernel, command)))
-            }
-            Command::EndDeviceSession(command) => {
-                Ok(Answer::Device(self.mqtt.end_device_session(&mut self.kernel, command)))
-            }
-            Command::DeleteRetained(command) => {
-                Ok(Answer::Device(self.mqtt.delete_retained(&mut self.kernel, &command)))
-            }
-            Command::OpenShare(command) => self
-                .mqtt
-                .open_share(
-                    &mut self.kernel,
-                    &self.routing,
-                    &self.batches,
-                    &self.storage,
-                    &mut self.delivery,
-                    command,
-                    effects,
-                )
-                .map(Answer::Device),
-            Command::CloseShare(command) => Ok(Answer::Device(self.close_share_and_its_group(&command))),
-            Command::ChangeQuota(command) => {
-                self.access.change_quota(&mut self.kernel, command, effects).map(|()| Answer::Noted)
-            }
-            Command::SetRoster(roster) => Ok(Answer::RosterSet(self.kernel.set_roster(roster))),
-            Command::JoinTopic(command) => {
-                self.routing.join_topic(&mut self.kernel, command).map(Answer::from)
-            }
-            Command::AutoCreateConsumerGroup(command) => {
-                Ok(self.kernel.auto_create_consumer_group(command).into())
-            }
-            Command::ExpireConsumerGroups(command) => Ok(Answer::ConsumerGroupsExpired(
-                self.delivery.expire_consumer_groups(&mut self.kernel, &command),
-            )),
-        };
-        result.unwrap_or_else(Answer::Refused)
+        self.dispatch(command, payload_at, effects).unwrap_or_else(Answer::Refused)
+    }
+
+    fn execute_steps(
+        &mut self,
+        steps: Vec<Command>,
+        payload_at: PhysicalOffset,
+        effects: &mut Effects,
+    ) -> Vec<Answer> {
+        steps.into_iter().map(|step| self.execute(step, payload_at, effects)).collect()
+    }
+
+    fn append_halves(
+        &mut self,
+        command: &AppendHalves,
+        payload_at: PhysicalOffset,
+        effects: &mut Effects,
+    ) -> Result<Vec<HalfAt>, Refusal> {
+        let halves = self.transactions.append_halves(&mut self.kernel, command, payload_at);
+        if defects::is_active(Defect::EarlyVisibility) {
+            self.transactions.show_halves(&mut self.kernel, command, payload_at, effects);
+        }
+        halves
+    }
+
+    fn open_share(&mut self, command: OpenShare, effects: &mut Effects) -> Result<bool, Refusal> {
+        let Self { kernel, routing, batches, storage, delivery, mqtt, .. } = self;
+        mqtt.open_share(kernel, &mut ShareGroups { routing, batches, storage, delivery }, command, effects)
+    }
+
+    fn unbind_topic(&mut self, command: &UnbindTopic, effects: &mut Effects) -> Result<BindOutcome, Refusal> {
+        let Self { kernel, routing, access, batches, storage, delivery, mqtt, .. } = self;
+        mqtt.unbind_topic(
+            kernel,
+            access,
+            &mut ShareGroups { routing, batches, storage, delivery },
+            command,
+            effects,
+        )
     }
 }

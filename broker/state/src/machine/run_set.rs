@@ -11,7 +11,7 @@ use super::applied::Applied;
 use crate::index::consume_queue::run::Run;
 use crate::index::damage::{Damage, Origin};
 use crate::index::derived_files::{DerivedFile, FileKind, UnusableFile, map};
-use crate::index::runs::sorted::Entry;
+
 use crate::index::runs::{Numbered, RunFile};
 use crate::kernel::key_index::KeyRun;
 use crate::timers::queue::TimerRun;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::BrokerState;
-use crate::index::runs::RunFile as _;
+
 use crate::index::subject_index::{SubjectIndex, delete, directory_of, files_in};
 use crate::names::TopicId;
 

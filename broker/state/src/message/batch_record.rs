@@ -30,7 +30,7 @@ use ledgermq_records::{Batch, Origin};
 
 use super::properties;
 use super::record::tag_code;
-use crate::encoding::header::{Body, MessageRecordError};
+use crate::encoding::header::MessageRecordError;
 use crate::encoding::wire::{FieldReader, MalformedField, put_count};
 use crate::index::consume_queue::span::{BATCH_MESSAGES_MAX, Span, SpanContent};
 use crate::index::runs::u64_at;

@@ -13,7 +13,7 @@ use ledgermq_common::clock::UnixMillis;
 use super::append::AppendedMessage;
 use super::batch_record::{BatchRecord, BatchSource};
 use crate::encoding::encoded::{Encoded, encoded_fields};
-use crate::encoding::header::{Body, CommandError};
+use crate::encoding::header::CommandError;
 use crate::encoding::wire::FieldReader;
 use crate::index::consume_queue::span::{Span, SpanContent, SpanMarker};
 use crate::names::TopicId;

@@ -21,18 +21,15 @@ use ledgermq_common::subjects::DEFAULT_TOPIC;
 
 use super::Mqtt;
 use super::commands::{BindTopic, SettleStreams, UnbindTopic};
-use super::results::DeviceAnswer;
+use super::results::BindOutcome;
+use super::shares::ShareGroups;
 use crate::access::Access;
-use crate::batches::Batches;
-use crate::delivery::Delivery;
 use crate::encoding::record_keys::{Alone, RecordKey};
 use crate::kernel::Kernel;
 use crate::kernel::effects::Effects;
 use crate::kernel::refusal::Refusal;
 use crate::kernel::time::Rewind;
 use crate::names::TopicId;
-use crate::routing::Routing;
-use crate::storage::Storage;
 
 impl BindTopic {
     /// The bindings after this command; `None` if it changes nothing.
@@ -90,12 +87,10 @@ impl Mqtt {
         access: &mut Access,
         command: &BindTopic,
         effects: &mut Effects,
-    ) -> DeviceAnswer {
+    ) -> BindOutcome {
         match command.applied_to(&self.bindings, kernel.scalars.now) {
-            None => DeviceAnswer::Changed(false),
-            Some(after) if after.streams().count().max(after.topics.len()) > STREAMS_MAX => {
-                DeviceAnswer::Full
-            }
+            None => BindOutcome::Changed(false),
+            Some(after) if after.streams().count().max(after.topics.len()) > STREAMS_MAX => BindOutcome::Full,
             Some(mut after) => {
                 let before = &self.bindings.topics;
                 if !before.contains_key(&command.topic) {
@@ -115,36 +110,26 @@ impl Mqtt {
     pub(crate) fn unbind_topic(
         &mut self,
         kernel: &mut Kernel,
-        routing: &Routing,
+
         access: &mut Access,
-        batches: &Batches,
-        storage: &Storage,
-        delivery: &mut Delivery,
+        groups: &mut ShareGroups<'_>,
         command: &UnbindTopic,
         effects: &mut Effects,
-    ) -> Result<DeviceAnswer, Refusal> {
+    ) -> Result<BindOutcome, Refusal> {
         let mut after = Bindings::clone(&self.bindings);
         let Some(binding) = after.topics.remove(&command.topic) else {
-            return Ok(DeviceAnswer::Changed(false));
+            return Ok(BindOutcome::Changed(false));
         };
         after.closed.extend(self.closed(kernel, &binding, &command.topic));
         let answer = self.set_bindings(kernel, after);
         access.note_binding_change(kernel, effects);
-        if answer != DeviceAnswer::Full && self.keeps_device_backlogs(kernel) {
-            self.move_shares_to_default(
-                kernel,
-                routing,
-                batches,
-                storage,
-                delivery,
-                &command.topic,
-                effects,
-            )?;
+        if answer != BindOutcome::Full && self.keeps_device_backlogs(kernel) {
+            self.move_shares_to_default(kernel, groups, &command.topic, effects)?;
         }
         Ok(answer)
     }
 
-    pub(crate) fn settle_streams(&mut self, kernel: &mut Kernel, command: &SettleStreams) -> DeviceAnswer {
+    pub(crate) fn settle_streams(&mut self, kernel: &mut Kernel, command: &SettleStreams) -> BindOutcome {
         let mut after = Bindings::clone(&self.bindings);
         after.closed.retain(|closed| !command.finished.contains(closed));
         for closed in after.closed.iter_mut().filter(|closed| closed.end == ClosedStream::END_UNKNOWN) {
@@ -153,7 +138,7 @@ impl Mqtt {
         for (&id, &at) in &command.cuts {
             split_stream(&mut after, id, at, self.counters.last_share);
         }
-        if after == *self.bindings { DeviceAnswer::Changed(false) } else { self.set_bindings(kernel, after) }
+        if after == *self.bindings { BindOutcome::Changed(false) } else { self.set_bindings(kernel, after) }
     }
 
     fn closed(&self, kernel: &Kernel, binding: &Binding, level: &str) -> Vec<ClosedStream> {
@@ -177,13 +162,13 @@ impl Mqtt {
         binding.streams.iter().filter_map(close).collect()
     }
 
-    fn set_bindings(&mut self, kernel: &mut Kernel, bindings: Bindings) -> DeviceAnswer {
+    fn set_bindings(&mut self, kernel: &mut Kernel, bindings: Bindings) -> BindOutcome {
         if bindings.closed.len() > CLOSED_STREAMS_MAX {
-            return DeviceAnswer::Full;
+            return BindOutcome::Full;
         }
         self.bindings = Arc::new(Bindings { version: kernel.applying_index.get(), ..bindings });
         kernel.dirty.insert(RecordKey::Bindings(Alone));
-        DeviceAnswer::Changed(true)
+        BindOutcome::Changed(true)
     }
 }
 

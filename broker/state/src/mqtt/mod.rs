@@ -27,7 +27,7 @@ pub(crate) mod results;
 pub(crate) mod retained;
 mod retention;
 pub(crate) mod sessions;
-mod shares;
+pub(crate) mod shares;
 mod subscriptions;
 
 use std::fmt::Debug;

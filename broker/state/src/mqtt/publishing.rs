@@ -7,7 +7,7 @@ use ledgermq_common::devices::{IN_FLIGHT_MAX, NotStored};
 
 use super::Mqtt;
 use super::commands::{PublishFromDevice, PublishWills};
-use super::results::DeviceAnswer;
+use super::results::PublishOutcome;
 use crate::defects::{self, Defect};
 use crate::index::consume_queue::span::IndexEntry;
 use crate::kernel::Kernel;
@@ -21,12 +21,12 @@ impl Mqtt {
         kernel: &mut Kernel,
         command: PublishFromDevice,
         effects: &mut Effects,
-    ) -> DeviceAnswer {
+    ) -> PublishOutcome {
         let PublishFromDevice { head, records } = command;
-        let Some(session) = self.sessions.connected(head.epoch) else { return DeviceAnswer::Fenced };
+        let Some(session) = self.sessions.connected(head.epoch) else { return PublishOutcome::Fenced };
         if head.sequence <= session.published && !defects::is_active(Defect::PublishRetryStored) {
             let (messages, not_stored) = (session.published_messages, session.not_stored.clone());
-            return DeviceAnswer::Published { messages, not_stored, stored: Vec::new() };
+            return PublishOutcome::Published { messages, not_stored, stored: Vec::new() };
         }
         let held_max = if self.sessions.has_room(0) { usize::MAX } else { IN_FLIGHT_MAX };
         let taken =
@@ -63,7 +63,7 @@ impl Mqtt {
             (session.published, session.published_messages) = (head.sequence, head.messages);
             (session.state.held_ids, session.not_stored) = (held, not_stored.clone());
         });
-        DeviceAnswer::Published { messages: head.messages, not_stored, stored }
+        PublishOutcome::Published { messages: head.messages, not_stored, stored }
     }
 
     pub(crate) fn publish_wills(
@@ -71,7 +71,7 @@ impl Mqtt {
         kernel: &mut Kernel,
         command: &PublishWills,
         effects: &mut Effects,
-    ) -> DeviceAnswer {
+    ) -> Vec<usize> {
         let mut stored = Vec::new();
         for (index, (&epoch, (topic, will))) in command.head.epochs.iter().zip(&command.records).enumerate() {
             if self.has_due_will(kernel, epoch) && self.store_will(kernel, epoch, *topic, will, effects) {
@@ -86,7 +86,7 @@ impl Mqtt {
                 self.remove_will(kernel, epoch);
             }
         }
-        DeviceAnswer::WillsPublished(stored)
+        stored
     }
 
     /// `false`: its topic was deleted after the leader looked.

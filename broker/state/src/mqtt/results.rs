@@ -1,4 +1,4 @@
-//! The results of the commands of sessions.
+//! The results of the commands of sessions. Only the first variant of each has changed something.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,24 @@ use ledgermq_common::devices::{NotStored, Subscription};
 
 use super::sessions::DeviceSession;
 
-/// What a command about devices did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DeviceAnswer {
+pub enum ConnectOutcome {
     Connected {
         session: Arc<DeviceSession>,
         /// The connection that this entry ended.
         replaced: Option<Arc<DeviceSession>>,
     },
+    /// The same node has made a later connection, or has ended this one.
+    Fenced,
+    /// The leader looked at another will.
+    Stale,
+    OfAnotherUser,
+    /// The sessions have reached their limit of memory.
+    Full,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PublishOutcome {
     Published {
         /// How many messages the first request with this sequence number had.
         messages: u32,
@@ -22,24 +32,27 @@ pub enum DeviceAnswer {
         /// The records that this entry stored, by their index in the command.
         stored: Vec<usize>,
     },
+    /// The epoch is not that of a connected session.
+    Fenced,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SubscribeOutcome {
     Subscribed {
         /// The added ones that the session has now.
         subscriptions: Vec<Subscription>,
         as_of: u64,
     },
-    /// The epochs of the reports that were ignored because their connections have ended.
-    Reported(Vec<u64>),
-    /// The sessions whose connections this entry ended, as they were before.
-    Disconnected(Vec<Arc<DeviceSession>>),
-    /// The records that this entry stored, by their index in the command.
-    WillsPublished(Vec<usize>),
+    /// The epoch is not that of a connected session.
+    Fenced,
+    /// The edge looked at other bindings.
+    Stale,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BindOutcome {
     /// Whether there was something to do.
     Changed(bool),
-    /// The epoch is not that of a connected session. Nothing changed, as with the answers below.
-    Fenced,
-    /// The leader looked at another will, or the edge at other bindings.
-    Stale,
-    OfAnotherUser,
-    /// A limit on sessions or streams is reached.
+    /// A limit on streams is reached.
     Full,
 }

@@ -13,7 +13,6 @@ use ledgermq_common::message::BodyEncoding;
 
 use super::Mqtt;
 use super::commands::DeleteRetained;
-use super::results::DeviceAnswer;
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::in_large_map;
 use crate::encoding::record_keys::{Alone, RecordKey};
@@ -142,10 +141,10 @@ impl Mqtt {
         is_admitted.then_some(Retained { message, is_gzip, topic, stored_at, log_index })
     }
 
-    pub(crate) fn delete_retained(&mut self, kernel: &mut Kernel, command: &DeleteRetained) -> DeviceAnswer {
+    pub(crate) fn delete_retained(&mut self, kernel: &mut Kernel, command: &DeleteRetained) -> bool {
         let known = self.retained.by_subject.get(&command.subject).copied();
         known.into_iter().for_each(|number| self.remove_retained(kernel, number));
-        DeviceAnswer::Changed(known.is_some())
+        known.is_some()
     }
 
     pub(super) fn drop_retained_of(&mut self, kernel: &mut Kernel, topic: TopicId) {

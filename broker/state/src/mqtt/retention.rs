@@ -11,7 +11,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Mqtt;
 use super::commands::KeepForSessions;
-use super::results::DeviceAnswer;
 use crate::kernel::Kernel;
 
 /// An abandoned session that never expires must not fill the disk.
@@ -54,12 +53,8 @@ fn keys(expiry_s: u32, subscriptions: &[Subscription]) -> BTreeSet<(u64, u32)> {
 }
 
 impl Mqtt {
-    pub(crate) fn keep_for_sessions(
-        &mut self,
-        kernel: &mut Kernel,
-        command: KeepForSessions,
-    ) -> DeviceAnswer {
+    pub(crate) fn keep_for_sessions(&mut self, kernel: &mut Kernel, command: KeepForSessions) -> bool {
         kernel.extend_retention(command.seconds);
-        DeviceAnswer::Changed(true)
+        true
     }
 }

@@ -19,7 +19,7 @@ use super::Mqtt;
 use super::commands::{
     ConnectDevice, DisconnectDevices, EndDeviceSession, ExpireDevices, LimitSessions, ReportProgress,
 };
-use super::results::DeviceAnswer;
+use super::results::ConnectOutcome;
 use super::retention::Readers;
 use super::subscriptions::forget_passed_options;
 use crate::defects::{self, Defect};
@@ -234,7 +234,7 @@ impl Mqtt {
         kernel: &mut Kernel,
         command: ConnectDevice,
         effects: &mut Effects,
-    ) -> DeviceAnswer {
+    ) -> ConnectOutcome {
         let ConnectDevice { head, records } = command;
         let (now, sessions) = (kernel.scalars.now, &self.sessions);
         let old = sessions.of_client(&head.client_id).cloned();
@@ -254,26 +254,26 @@ impl Mqtt {
         };
         let Some(old) = old else {
             if !sessions.has_room(session.bytes()) {
-                return DeviceAnswer::Full;
+                return ConnectOutcome::Full;
             }
-            return DeviceAnswer::Connected { session: self.put_session(kernel, session), replaced: None };
+            return ConnectOutcome::Connected { session: self.put_session(kernel, session), replaced: None };
         };
         if old.owner == session.owner && old.number >= session.number {
             let is_retry = old.number == session.number && old.is_connected;
             return if is_retry {
-                DeviceAnswer::Connected { session: old, replaced: None }
+                ConnectOutcome::Connected { session: old, replaced: None }
             } else {
-                DeviceAnswer::Fenced
+                ConnectOutcome::Fenced
             };
         }
         let paused_ms = kernel.pauses(now).within_ms(u64::from(old.expiry_s) * 1000);
         let has_ended = old.ends_at(now).is_some_and(|end| end.saturating_add_ms(paused_ms) <= now);
         if head.checks_user && !old.admits(&session.user) && (old.is_connected || !has_ended) {
-            return DeviceAnswer::OfAnotherUser;
+            return ConnectOutcome::OfAnotherUser;
         }
         let will_bytes = |of: &DeviceSession| of.will.as_ref().map_or(0, |will| will.message.bytes());
         if will_bytes(&session) > will_bytes(&old) && !sessions.has_room(will_bytes(&session)) {
-            return DeviceAnswer::Full;
+            return ConnectOutcome::Full;
         }
         if old.is_will_due(now, head.clean_start) && !defects::is_active(Defect::WillLostInTakeover) {
             let is_settled = head.will_of == old.epoch
@@ -281,7 +281,7 @@ impl Mqtt {
                     .first()
                     .is_none_or(|(topic, will)| self.store_will(kernel, old.epoch, *topic, will, effects));
             if !is_settled {
-                return DeviceAnswer::Stale;
+                return ConnectOutcome::Stale;
             }
         }
         self.take_session(kernel, old.epoch);
@@ -303,7 +303,7 @@ impl Mqtt {
         } else {
             self.leave_shares(kernel, &old.state.subscriptions);
         }
-        DeviceAnswer::Connected {
+        ConnectOutcome::Connected {
             session: self.put_session(kernel, session),
             replaced: old.is_connected.then_some(old),
         }
@@ -313,7 +313,7 @@ impl Mqtt {
         &mut self,
         kernel: &mut Kernel,
         command: DisconnectDevices,
-    ) -> DeviceAnswer {
+    ) -> Vec<Arc<DeviceSession>> {
         let mut ended = Vec::new();
         for end in command.ends {
             let Some(before) = self.sessions.connected(end.epoch).cloned() else { continue };
@@ -332,24 +332,24 @@ impl Mqtt {
             self.put_offline(kernel, session);
             ended.push(before);
         }
-        DeviceAnswer::Disconnected(ended)
+        ended
     }
 
     pub(crate) fn end_device_session(
         &mut self,
         kernel: &mut Kernel,
         command: EndDeviceSession,
-    ) -> DeviceAnswer {
-        let Some(before) = self.take_session(kernel, command.epoch) else { return DeviceAnswer::Fenced };
+    ) -> Option<Vec<Arc<DeviceSession>>> {
+        let before = self.take_session(kernel, command.epoch)?;
         let since = kernel.scalars.now;
         self.put_offline(
             kernel,
             DeviceSession { is_connected: false, since, expiry_s: 0, ..DeviceSession::clone(&before) },
         );
-        DeviceAnswer::Disconnected(Vec::from_iter(before.is_connected.then_some(before)))
+        Some(Vec::from_iter(before.is_connected.then_some(before)))
     }
 
-    pub(crate) fn report_progress(&mut self, kernel: &mut Kernel, command: ReportProgress) -> DeviceAnswer {
+    pub(crate) fn report_progress(&mut self, kernel: &mut Kernel, command: ReportProgress) -> Vec<u64> {
         let mut fenced = Vec::new();
         for report in command.sessions {
             let changed = self.change_session(kernel, report.epoch, |session| {
@@ -360,10 +360,10 @@ impl Mqtt {
             });
             fenced.extend(changed.is_none().then_some(report.epoch));
         }
-        DeviceAnswer::Reported(fenced)
+        fenced
     }
 
-    pub(crate) fn expire_devices(&mut self, kernel: &mut Kernel, command: ExpireDevices) -> DeviceAnswer {
+    pub(crate) fn expire_devices(&mut self, kernel: &mut Kernel, command: ExpireDevices) -> bool {
         let (now, max) = (kernel.scalars.now, command.max as usize);
         let due = self.sessions.expiries.range(..=(now, u64::MAX)).take(max);
         let due: Vec<u64> = due.map(|(_, epoch)| *epoch).collect();
@@ -372,13 +372,13 @@ impl Mqtt {
                 self.leave_shares(kernel, &session.state.subscriptions);
             }
         }
-        DeviceAnswer::Changed(self.expire_retained(kernel, max) + due.len() > 0)
+        self.expire_retained(kernel, max) + due.len() > 0
     }
 
-    pub(crate) fn limit_sessions(&mut self, kernel: &mut Kernel, command: &LimitSessions) -> DeviceAnswer {
+    pub(crate) fn limit_sessions(&mut self, kernel: &mut Kernel, command: &LimitSessions) -> bool {
         self.sessions.limit = command.bytes;
         kernel.dirty.insert(RecordKey::SessionLimit(Alone));
-        DeviceAnswer::Changed(true)
+        true
     }
 
     pub(super) fn mark_sessions_rolled_back(&mut self, kernel: &mut Kernel) {

@@ -13,7 +13,6 @@ use ledgermq_common::{FeatureLevel, QueueId, QueueOffset, features};
 
 use super::Mqtt;
 use super::commands::{CloseShare, OpenShare};
-use super::results::DeviceAnswer;
 use crate::batches::Batches;
 use crate::delivery::Delivery;
 use crate::delivery::commands::offset::ResetProgress;
@@ -63,6 +62,41 @@ impl Shares {
     }
 }
 
+/// The features that position the consumer group of a share.
+pub(crate) struct ShareGroups<'a> {
+    pub(crate) routing: &'a Routing,
+    pub(crate) batches: &'a Batches,
+    pub(crate) storage: &'a Storage,
+    pub(crate) delivery: &'a mut Delivery,
+}
+
+impl ShareGroups<'_> {
+    fn start_at_ends(
+        &mut self,
+        kernel: &mut Kernel,
+
+        consumer_group: ConsumerGroupId,
+        topic: TopicId,
+        effects: &mut Effects,
+    ) -> Result<(), Refusal> {
+        let Self { routing, batches, storage, delivery } = self;
+        let queues = kernel.topics.get(&topic).map_or(0, |topic| topic.settings.queues);
+        let stable_end = |queue| {
+            Some((queue, QueueOffset(storage.queue_bounds(kernel, batches, topic, queue)?.stable_end)))
+        };
+        let queues = (0..queues).map(QueueId).filter_map(stable_end).collect();
+        delivery
+            .reset_progress(
+                kernel,
+                routing,
+                storage,
+                &ResetProgress { consumer_group, topic, queues, id: ResetId::default() },
+                effects,
+            )
+            .map(drop)
+    }
+}
+
 impl Mqtt {
     /// Returns the number of the share; `None` if there are too many.
     pub(super) fn join_share(&mut self, kernel: &mut Kernel, consumer_group: String) -> Option<u64> {
@@ -98,38 +132,32 @@ impl Mqtt {
     pub(crate) fn open_share(
         &mut self,
         kernel: &mut Kernel,
-        routing: &Routing,
-        batches: &Batches,
-        storage: &Storage,
-        delivery: &mut Delivery,
+        groups: &mut ShareGroups<'_>,
         command: OpenShare,
         effects: &mut Effects,
-    ) -> Result<DeviceAnswer, Refusal> {
+    ) -> Result<bool, Refusal> {
         let create =
             CreateConsumerGroup { name: command.consumer_group, settings: ConsumerGroupSettings::default() };
         let id = kernel.create_consumer_group(create).id;
         if self.shares.groups.get(&id).is_some_and(|number| *number >= command.number) {
-            return Ok(DeviceAnswer::Changed(false));
+            return Ok(false);
         }
         self.shares.groups.insert(id, command.number);
         kernel.dirty.insert(RecordKey::ShareGroup(id));
         self.lift_attempts_of(kernel, id);
         for name in &command.topics {
             if let Some(&topic) = kernel.topic_names.get(name.as_str()) {
-                self.start_at_ends(kernel, routing, batches, storage, delivery, id, topic, effects)?;
+                groups.start_at_ends(kernel, id, topic, effects)?;
             }
         }
-        Ok(DeviceAnswer::Changed(true))
+        Ok(true)
     }
 
     /// The shares that began while the topic was bound continue at the end of the default topic.
     pub(super) fn move_shares_to_default(
         &mut self,
         kernel: &mut Kernel,
-        routing: &Routing,
-        batches: &Batches,
-        storage: &Storage,
-        delivery: &mut Delivery,
+        groups: &mut ShareGroups<'_>,
         unbound: &str,
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
@@ -138,39 +166,10 @@ impl Mqtt {
         else {
             return Ok(());
         };
-        let reads = |id, topic| delivery.is_subscribed(id, topic);
+        let reads = |id, topic| groups.delivery.is_subscribed(id, topic);
         let moved: Vec<_> =
             self.shares.groups.keys().copied().filter(|id| reads(*id, from) && !reads(*id, to)).collect();
-        moved.into_iter().try_for_each(|id| {
-            self.start_at_ends(kernel, routing, batches, storage, delivery, id, to, effects)
-        })
-    }
-
-    fn start_at_ends(
-        &mut self,
-        kernel: &mut Kernel,
-        routing: &Routing,
-        batches: &Batches,
-        storage: &Storage,
-        delivery: &mut Delivery,
-        consumer_group: ConsumerGroupId,
-        topic: TopicId,
-        effects: &mut Effects,
-    ) -> Result<(), Refusal> {
-        let queues = kernel.topics.get(&topic).map_or(0, |topic| topic.settings.queues);
-        let stable_end = |queue| {
-            Some((queue, QueueOffset(storage.queue_bounds(kernel, batches, topic, queue)?.stable_end)))
-        };
-        let queues = (0..queues).map(QueueId).filter_map(stable_end).collect();
-        delivery
-            .reset_progress(
-                kernel,
-                routing,
-                storage,
-                &ResetProgress { consumer_group, topic, queues, id: ResetId::default() },
-                effects,
-            )
-            .map(drop)
+        moved.into_iter().try_for_each(|id| groups.start_at_ends(kernel, id, to, effects))
     }
 
     /// For the shares that began at a lower feature level.

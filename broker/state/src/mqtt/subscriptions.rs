@@ -13,7 +13,7 @@ use ledgermq_common::subjects::share_group;
 
 use super::Mqtt;
 use super::commands::ChangeSubscriptions;
-use super::results::DeviceAnswer;
+use super::results::SubscribeOutcome;
 use super::sessions::subscription_bytes;
 use crate::batches::Batches;
 use crate::defects::{self, Defect};
@@ -45,16 +45,16 @@ impl Mqtt {
         kernel: &mut Kernel,
         batches: &Batches,
         command: &ChangeSubscriptions,
-    ) -> DeviceAnswer {
+    ) -> SubscribeOutcome {
         let Some(session) = self.sessions.connected(command.epoch) else {
-            return DeviceAnswer::Fenced;
+            return SubscribeOutcome::Fenced;
         };
         let (mut subscriptions, (sequence, mut as_of)) =
             (session.state.subscriptions.clone(), session.subscribed);
         let expiry_s = session.expiry_s;
         if command.sequence > sequence {
             if !command.add.is_empty() && command.bindings_version != self.bindings.version {
-                return DeviceAnswer::Stale;
+                return SubscribeOutcome::Stale;
             }
             self.sessions.readers.remove(expiry_s, &subscriptions);
             let removed: Vec<Subscription>;
@@ -77,7 +77,7 @@ impl Mqtt {
             });
         }
         subscriptions.retain(|it| command.add.iter().any(|(filter, _)| *filter == it.filter));
-        DeviceAnswer::Subscribed { subscriptions, as_of }
+        SubscribeOutcome::Subscribed { subscriptions, as_of }
     }
 
     /// Adds nothing if a limit is reached.

@@ -6,13 +6,13 @@ use ledgermq_common::{PhysicalOffset, features};
 
 use super::commands::{CarriedRecord, CarryRecords, ExpireMessages, ReleaseLog};
 use crate::access::Access;
-use crate::encoding::record_keys::{Alone, RecordKey};
+use crate::encoding::record_keys::{Alone, RecordKey, TimerKey};
 use crate::kernel::Kernel;
 use crate::kernel::commands::retention::ExpiryCause;
 use crate::kernel::feature::DeletedMessages;
 use crate::kernel::references::Owed;
 use crate::kernel::refusal::Refusal;
-use crate::names::{MessageIdHash, TimerKey};
+use crate::names::MessageIdHash;
 use crate::timers::Timers;
 use crate::transactions::Transactions;
 use crate::transactions::commands::conflict::TransactionRef;

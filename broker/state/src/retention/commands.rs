@@ -20,7 +20,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId};
 
-use crate::encoding::encoded::{Encoded, encoded_fields};
+use crate::encoding::encoded::encoded_fields;
 use crate::encoding::header::{Body, CommandError, HEADER_BYTES, Kind, put_header};
 use crate::encoding::wire::{FieldReader, put_count};
 use crate::kernel::commands::retention::{ExpiryCause, TopicRetention};

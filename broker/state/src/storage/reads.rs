@@ -248,11 +248,11 @@ impl<S: HasStorage> State<S> {
                 let min = applied.kernel().range(topic, queue.get()).map(|range| range.min);
                 (min, applied.storage().relocation_version(topic, queue))
             };
-            let before = version(&*applied);
+            let before = version(&applied);
             drop(applied);
             let (mut spans, next) = view.read();
             let applied = self.applied_state();
-            if version(&*applied) == before {
+            if version(&applied) == before {
                 let aborted =
                     applied.storage().aborted_ranges(applied.batches(), topic, queue.get(), from, next);
                 drop(applied);

@@ -3,15 +3,15 @@
 use ledgermq_access::{Actions, Change, PolicyKind, Resource, RoleChange, Rule, UserKind, UserStatus};
 
 use super::*;
-use crate::access::audit_log::{DEEDS_BYTES_MAX, DEEDS_MAX};
-use crate::{Audited, ChangeAccess, ChangeRole, Deed, NoteDeed};
+use crate::access::audit_log::{OUTBOX_BYTES_MAX, OUTBOX_EVENTS_MAX};
+use crate::{Audited, AuditedAction, ChangeAccess, ChangeRole, NoteDeed};
 
-fn deed(what: &str) -> Deed {
-    Deed { by: "root".to_owned(), from: "10.0.0.1".to_owned(), what: what.to_owned() }
+fn action(what: &str) -> AuditedAction {
+    AuditedAction { by: "root".to_owned(), from: "10.0.0.1".to_owned(), what: what.to_owned() }
 }
 
 fn change(replica: &mut Replica, user: &str, change: Change) -> Answer {
-    let command = ChangeAccess { deed: deed("changes"), user: user.to_owned(), change };
+    let command = ChangeAccess { action: action("changes"), user: user.to_owned(), change };
     replica.propose(&Command::ChangeAccess(command))
 }
 
@@ -21,20 +21,20 @@ fn create(secret: &[u8]) -> Change {
 
 /// A step of a random program.
 pub(super) fn step(user: u8, kind: u8) -> Command {
-    let (deed, policy, name) = (deed("tries"), PolicyKind::Custom, format!("user-{user}"));
+    let (action, policy, name) = (action("tries"), PolicyKind::Custom, format!("user-{user}"));
     let resource = Resource::parse("Topic:a*").expect("a resource");
     let rules =
         vec![Rule { resource, actions: Actions::PUB, sources: Vec::new(), allows: true, is_legacy: true }];
     let of_user =
-        |change| Command::ChangeAccess(ChangeAccess { deed: deed.clone(), user: name.clone(), change });
+        |change| Command::ChangeAccess(ChangeAccess { action: action.clone(), user: name.clone(), change });
     let role = ["viewer", "shop"][usize::from(user) % 2].to_owned();
-    let of_role = |change| Command::ChangeRole(ChangeRole { deed: deed.clone(), role, change });
+    let of_role = |change| Command::ChangeRole(ChangeRole { action: action.clone(), role, change });
     match kind {
         0 | 1 => of_user(create(&[kind])),
         2 => of_user(Change::Delete),
         3 => of_user(Change::SetRules { policy, rules }),
         4 => of_user(Change::DeleteRules { policy, resources: Vec::new() }),
-        5 => Command::NoteDeed(NoteDeed { deed: deed.clone() }),
+        5 => Command::NoteDeed(NoteDeed { action: action.clone() }),
         6 => of_role(RoleChange::Create),
         7 => of_role(RoleChange::Delete),
         8 => of_role(RoleChange::SetRules(rules)),
@@ -73,8 +73,8 @@ fn users_change_one_by_one_and_who_did_it_is_remembered_without_secrets() {
 
     let audited = replica.state.audited(None, 100);
     assert_eq!(audited.len(), 5);
-    let Audited { deed, before, after, .. } = &*audited[1].1;
-    assert_eq!((deed.by.as_str(), deed.from.as_str()), ("root", "10.0.0.1"));
+    let Audited { action, before, after, .. } = &*audited[1].1;
+    assert_eq!((action.by.as_str(), action.from.as_str()), ("root", "10.0.0.1"));
     assert!(after.is_none() && before.as_ref().is_some_and(|before| before.custom.len() == 1));
     let users = audited.iter().flat_map(|(_, audited)| [&audited.before, &audited.after]).flatten();
     assert!(users.into_iter().all(|user| user.secret.is_empty()));
@@ -89,18 +89,19 @@ fn users_change_one_by_one_and_who_did_it_is_remembered_without_secrets() {
 fn the_oldest_deeds_go() {
     let mut replica = Replica::in_memory();
     let mut note = |what: &str| {
-        assert_eq!(replica.propose(&Command::NoteDeed(NoteDeed { deed: deed(what) })), Answer::Noted);
+        assert_eq!(replica.propose(&Command::NoteDeed(NoteDeed { action: action(what) })), Answer::Noted);
     };
-    (0..DEEDS_MAX + 5).for_each(|_| note("creates a topic"));
+    (0..OUTBOX_EVENTS_MAX + 5).for_each(|_| note("creates a topic"));
     let long = "x".repeat(60_000);
     let before = replica.state.audited(None, usize::MAX);
-    assert_eq!((before.len(), before[0].0), (DEEDS_MAX, DEEDS_MAX as u64 + 5));
+    assert_eq!((before.len(), before[0].0), (OUTBOX_EVENTS_MAX, OUTBOX_EVENTS_MAX as u64 + 5));
     let mut note = |what: &str| {
-        replica.propose(&Command::NoteDeed(NoteDeed { deed: deed(what) }));
+        replica.propose(&Command::NoteDeed(NoteDeed { action: action(what) }));
     };
-    (0..DEEDS_BYTES_MAX / long.len() + 5).for_each(|_| note(&long));
-    let bytes: usize = replica.state.audited(None, usize::MAX).iter().map(|(_, of)| of.deed.what.len()).sum();
-    assert!((DEEDS_BYTES_MAX / 2..=DEEDS_BYTES_MAX).contains(&bytes), "{bytes}");
+    (0..OUTBOX_BYTES_MAX / long.len() + 5).for_each(|_| note(&long));
+    let bytes: usize =
+        replica.state.audited(None, usize::MAX).iter().map(|(_, of)| of.action.what.len()).sum();
+    assert!((OUTBOX_BYTES_MAX / 2..=OUTBOX_BYTES_MAX).contains(&bytes), "{bytes}");
 }
 
 #[test]
@@ -116,7 +117,7 @@ fn a_deleted_user_leaves_its_roles_and_a_node_reads_only_what_has_changed() {
     let grant = |replica: &mut Replica, member: &str| {
         let change = RoleChange::Grant(vec![member.to_owned()]);
         replica.propose(&Command::ChangeRole(ChangeRole {
-            deed: deed("grants"),
+            action: action("grants"),
             role: "viewer".to_owned(),
             change,
         }))

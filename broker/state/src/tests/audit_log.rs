@@ -1,15 +1,15 @@
 //! The outbox and the topic of the audit log.
 
 use super::*;
-use crate::access::audit_log::DEEDS_MAX;
+use crate::access::audit_log::OUTBOX_EVENTS_MAX;
 use crate::command::{AuditHead, encode_append_audit};
-use crate::{Deed, NoteDeed};
+use crate::{AuditedAction, NoteDeed};
 
 const YEAR_MS: u64 = 366 * 86_400_000;
 
 fn note(replica: &mut Replica) {
-    let deed = Deed { by: "root".to_owned(), from: String::new(), what: "a change".to_owned() };
-    assert_eq!(replica.propose(&Command::NoteDeed(NoteDeed { deed })), Answer::Noted);
+    let action = AuditedAction { by: "root".to_owned(), from: String::new(), what: "a change".to_owned() };
+    assert_eq!(replica.propose(&Command::NoteDeed(NoteDeed { action })), Answer::Noted);
 }
 
 fn append(replica: &mut Replica, topic: TopicId, numbers: std::ops::Range<u64>, moved: u64) -> Answer {
@@ -35,8 +35,8 @@ fn every_number_is_used_once_and_the_outbox_drops_nothing_once_the_topic_has_eve
     assert_eq!(append(&mut replica, topic, 3..6, 1), Answer::Noted);
     assert_eq!(replica.state.queue_ranges(topic).expect("a topic")[0], 0..5);
 
-    (0..DEEDS_MAX + 5).for_each(|_| note(&mut replica));
-    assert_eq!(outbox(&replica), Vec::from_iter(6..DEEDS_MAX as u64 + 11));
+    (0..OUTBOX_EVENTS_MAX + 5).for_each(|_| note(&mut replica));
+    assert_eq!(outbox(&replica), Vec::from_iter(6..OUTBOX_EVENTS_MAX as u64 + 11));
 }
 
 #[test]
@@ -57,10 +57,13 @@ fn only_its_retention_time_expires_an_event() {
         let expire = ExpireMessages { topic, stored_before, cause, retention, queues };
         assert_eq!(
             replica.propose(&Command::ExpireMessages(expire)),
-            Answer::Expired { messages: 0, unread: 0 }
+            Answer::Expired(Expired { messages: 0, unread: 0 })
         );
     }
     replica.pass_ms(YEAR_MS);
     let plan = replica.state.expiry_plan(replica.now, 1, None).pop().expect("a plan");
-    assert_eq!(replica.propose(&Command::ExpireMessages(plan)), Answer::Expired { messages: 2, unread: 0 });
+    assert_eq!(
+        replica.propose(&Command::ExpireMessages(plan)),
+        Answer::Expired(Expired { messages: 2, unread: 0 })
+    );
 }

@@ -5,7 +5,7 @@ use super::*;
 fn auto_create(replica: &mut Replica, name: &str) -> ConsumerGroupId {
     let create = CreateConsumerGroup { name: name.to_owned(), settings: ConsumerGroupSettings::default() };
     match replica.propose(&Command::AutoCreateConsumerGroup(create)) {
-        Answer::ConsumerGroup { id, .. } => id,
+        Answer::ConsumerGroup(ConsumerGroupResult { id, .. }) => id,
         other => panic!("{other:?}"),
     }
 }

@@ -124,7 +124,7 @@ fn messages_with_order_are_stored_by_the_generation_that_is_served_or_not_at_all
     let plain = replica.topic("orders", 1);
     let settings = TopicSettings { message_type: MessageType::Fifo, ..TopicSettings::normal(1) };
     let create = CreateTopic { name: "steps".to_owned(), settings };
-    let Answer::Topic { id: steps, .. } = replica.propose(&Command::CreateTopic(create)) else {
+    let Answer::Topic(TopicResult { id: steps, .. }) = replica.propose(&Command::CreateTopic(create)) else {
         panic!("a topic");
     };
     let by = |generation| {

@@ -439,7 +439,7 @@ fn a_dead_letter_never_refers_to_bytes_that_relocation_has_released() {
     bed.compact();
     bed.fill_and_release(0);
 
-    let outcome = |created, outcome| Answer::DeadLettered { created, outcomes: vec![outcome] };
+    let outcome = |created, outcome| Answer::DeadLettered(DeadLettered { created, outcomes: vec![outcome] });
     assert_eq!(bed.replica.propose(&outdated), outcome(false, DeliveryOutcome::Stale));
     let current = give_up(&bed);
     assert_eq!(bed.replica.propose(&current), outcome(true, DeliveryOutcome::Done));

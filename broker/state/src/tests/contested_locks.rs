@@ -50,7 +50,7 @@ impl Pair {
         for second in 0..600 {
             if is_election(second) {
                 self.leader = 1 - self.leader;
-                self.replicas[self.leader].state.forget_heard();
+                self.replicas[self.leader].state.forget_heartbeats();
             }
             let rebalances = second % REBALANCE_S == 0;
             if rebalances && second <= owner_renews_until {

@@ -15,7 +15,7 @@ fn bed() -> Bed {
     let settings = ConsumerGroupSettings { attempts_max: ATTEMPTS_MAX, ..ConsumerGroupSettings::default() };
     let create = CreateConsumerGroup { name: "billing".to_owned(), settings };
     let group = match replica.propose(&Command::CreateConsumerGroup(create)) {
-        Answer::ConsumerGroup { id, .. } => id,
+        Answer::ConsumerGroup(ConsumerGroupResult { id, .. }) => id,
         other => panic!("{other:?}"),
     };
     Bed { replica, group, topic }
@@ -74,7 +74,7 @@ impl Bed {
 }
 
 fn gave_up(created: bool, outcome: DeliveryOutcome) -> Answer {
-    Answer::DeadLettered { created, outcomes: vec![outcome] }
+    Answer::DeadLettered(DeadLettered { created, outcomes: vec![outcome] })
 }
 
 #[test]

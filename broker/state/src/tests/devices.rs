@@ -52,14 +52,14 @@ impl Home {
         Self { replica, topic, last_number: 0 }
     }
 
-    fn propose_bytes(&mut self, command: Bytes) -> DeviceAnswer {
+    fn propose_bytes(&mut self, command: Bytes) -> Answer {
         match self.replica.propose_bytes(command) {
-            Answer::Device(answer) => answer,
-            other => panic!("{other:?}"),
+            Answer::Refused(refusal) => panic!("{refusal}"),
+            answer => answer,
         }
     }
 
-    fn propose(&mut self, command: Command) -> DeviceAnswer {
+    fn propose(&mut self, command: Command) -> Answer {
         self.propose_bytes(command.encode(self.replica.now))
     }
 
@@ -70,7 +70,7 @@ impl Home {
         Connecting { client_id: client_id.to_owned(), owner, number, expiry_s: 60, ..Connecting::default() }
     }
 
-    fn try_connect(&mut self, head: &Connecting, will: Option<&DeviceMessage>) -> DeviceAnswer {
+    fn try_connect(&mut self, head: &Connecting, will: Option<&DeviceMessage>) -> Answer {
         let records = Vec::from_iter(will.map(|will| (self.topic, record(0, will))));
         self.propose_bytes(head.encode(self.replica.now, &records))
     }
@@ -79,7 +79,7 @@ impl Home {
         let mut head = self.connecting(client_id);
         change(&mut head);
         match self.try_connect(&head, None) {
-            DeviceAnswer::Connected { session, .. } => session,
+            Answer::Connected(ConnectOutcome::Connected { session, .. }) => session,
             other => panic!("{other:?}"),
         }
     }
@@ -96,7 +96,7 @@ impl Home {
         (epoch, sequence): (u64, u64),
         messages: &[(u16, &DeviceMessage)],
         releases: &[u16],
-    ) -> DeviceAnswer {
+    ) -> Answer {
         let item = |(position, &(packet_id, message)): (u32, &(u16, &DeviceMessage))| PublishedItem {
             position,
             packet_id,
@@ -114,7 +114,7 @@ impl Home {
         self.propose_bytes(head.encode(self.replica.now, &records))
     }
 
-    fn publish_will(&mut self, session: &DeviceSession) -> DeviceAnswer {
+    fn publish_will(&mut self, session: &DeviceSession) -> Answer {
         let will = record(0, &session.will.as_ref().expect("a will").message);
         let head = Wills { epochs: vec![session.epoch], dropped: Vec::new() };
         self.propose_bytes(head.encode(self.replica.now, &[(self.topic, will)]))
@@ -132,7 +132,7 @@ impl Home {
             ..ChangeSubscriptions::default()
         };
         match self.propose(Command::ChangeSubscriptions(command)) {
-            DeviceAnswer::Subscribed { subscriptions, .. } => subscriptions,
+            Answer::Subscribed(SubscribeOutcome::Subscribed { subscriptions, .. }) => subscriptions,
             other => panic!("{other:?}"),
         }
     }
@@ -162,7 +162,7 @@ fn an_exactly_once_message_is_stored_once_until_its_id_is_released() {
 
     let second = home.connect("sensor", |_| {});
     assert!(second.is_resumed && second.state.held_ids.contains(&7));
-    assert_eq!(home.publish((first, 2), &[(0, &sent)], &[7]), DeviceAnswer::Fenced);
+    assert_eq!(home.publish((first, 2), &[(0, &sent)], &[7]), Answer::Published(PublishOutcome::Fenced));
     home.publish((second.epoch, 1), &[(7, &sent)], &[7]);
     assert_eq!(home.stored(), 2);
     home.publish((second.epoch, 2), &[(7, &sent)], &[]);
@@ -174,9 +174,14 @@ fn an_exactly_once_message_is_stored_once_until_its_id_is_released() {
 fn a_retry_of_a_connect_finds_its_session_and_a_delayed_one_takes_nothing_over() {
     let mut home = Home::new();
     let (earlier, later) = (home.connecting("sensor"), home.connecting("sensor"));
-    let DeviceAnswer::Connected { session, .. } = home.try_connect(&later, None) else { panic!() };
-    assert_eq!(home.try_connect(&later, None), DeviceAnswer::Connected { session, replaced: None });
-    assert_eq!(home.try_connect(&earlier, None), DeviceAnswer::Fenced);
+    let Answer::Connected(ConnectOutcome::Connected { session, .. }) = home.try_connect(&later, None) else {
+        panic!()
+    };
+    assert_eq!(
+        home.try_connect(&later, None),
+        Answer::Connected(ConnectOutcome::Connected { session, replaced: None })
+    );
+    assert_eq!(home.try_connect(&earlier, None), Answer::Connected(ConnectOutcome::Fenced));
 }
 
 #[test]
@@ -184,13 +189,15 @@ fn a_session_belongs_to_its_user_until_it_has_expired() {
     let mut home = Home::new();
     let epoch = home.connect("sensor", |it| it.user = "ann".to_owned()).epoch;
     let other = Connecting { user: "bob".to_owned(), checks_user: true, ..home.connecting("sensor") };
-    assert_eq!(home.try_connect(&other, None), DeviceAnswer::OfAnotherUser);
+    assert_eq!(home.try_connect(&other, None), Answer::Connected(ConnectOutcome::OfAnotherUser));
     home.subscribe(epoch, &["a"], &[]);
     home.lose(epoch);
     home.replica.pass_ms(59_999);
-    assert_eq!(home.try_connect(&other, None), DeviceAnswer::OfAnotherUser);
+    assert_eq!(home.try_connect(&other, None), Answer::Connected(ConnectOutcome::OfAnotherUser));
     home.replica.pass_ms(1);
-    let DeviceAnswer::Connected { session, .. } = home.try_connect(&other, None) else { panic!() };
+    let Answer::Connected(ConnectOutcome::Connected { session, .. }) = home.try_connect(&other, None) else {
+        panic!()
+    };
     assert!(!session.is_resumed && session.state.subscriptions.is_empty());
 }
 
@@ -199,17 +206,17 @@ fn a_will_is_published_once_after_its_delay_or_with_the_end_of_its_session() {
     for (delay_s, expiry_s, due_ms) in [(10, 60, 10_000), (100, 60, 60_000), (100, 0, 0)] {
         let mut home = Home::new();
         let session = home.connect("sensor", |it| (it.will, it.expiry_s) = (will(delay_s), expiry_s));
-        assert_eq!(home.publish_will(&session), DeviceAnswer::WillsPublished(vec![]), "it is connected");
+        assert_eq!(home.publish_will(&session), Answer::WillsPublished(vec![]), "it is connected");
         home.lose(session.epoch);
         assert_eq!(home.replica.state.next_will(), Some(UnixMillis(START + due_ms)));
         if due_ms > 0 {
             home.replica.pass_ms(due_ms - 1);
-            assert_eq!(home.publish_will(&session), DeviceAnswer::WillsPublished(vec![]));
+            assert_eq!(home.publish_will(&session), Answer::WillsPublished(vec![]));
             home.replica.pass_ms(1);
         }
         home.propose(Command::ExpireDevices(ExpireDevices { max: 10 }));
-        assert_eq!(home.publish_will(&session), DeviceAnswer::WillsPublished(vec![0]));
-        assert_eq!(home.publish_will(&session), DeviceAnswer::WillsPublished(vec![]));
+        assert_eq!(home.publish_will(&session), Answer::WillsPublished(vec![0]));
+        assert_eq!(home.publish_will(&session), Answer::WillsPublished(vec![]));
         assert_eq!(home.stored(), 1);
         assert_eq!(home.replica.state.device_session("sensor").is_some(), delay_s < expiry_s);
     }
@@ -222,12 +229,18 @@ fn a_takeover_publishes_a_due_will_and_cancels_a_delayed_one_unless_it_starts_cl
         let old = home.connect("sensor", |it| it.will = will(delay_s));
         let mut head = Connecting { clean_start, ..home.connecting("sensor") };
         let mut answer = home.try_connect(&head, None);
-        assert_eq!(answer == DeviceAnswer::Stale, is_published, "the leader has to bring the will");
+        assert_eq!(
+            answer == Answer::Connected(ConnectOutcome::Stale),
+            is_published,
+            "the leader has to bring the will"
+        );
         if is_published {
             head.will_of = old.epoch;
             answer = home.try_connect(&head, old.will.as_ref().map(|will| &will.message));
         }
-        assert!(matches!(answer, DeviceAnswer::Connected { replaced: Some(it), .. } if it == old));
+        assert!(
+            matches!(answer, Answer::Connected(ConnectOutcome::Connected { replaced: Some(it), .. }) if it == old)
+        );
         home.lose(old.epoch);
         home.replica.pass_ms(60_000);
         home.publish_will(&old);
@@ -301,7 +314,10 @@ fn a_full_table_rejects_a_new_retained_message_and_still_replaces_an_old_one() {
     Mqtt::of_mut(&mut home.replica.state.applied_state_mut()).set_retained_bytes(RETAINED_BYTES_MAX);
     let not_stored = [(0, NotStored::RetainedFull)].into();
     let answer = home.publish((epoch, 2), &[(7, &new), (0, &old)], &[]);
-    assert_eq!(answer, DeviceAnswer::Published { messages: 2, not_stored, stored: vec![1] });
+    assert_eq!(
+        answer,
+        Answer::Published(PublishOutcome::Published { messages: 2, not_stored, stored: vec![1] })
+    );
     assert!(home.replica.state.device_connection(epoch).expect("connected").state.held_ids.is_empty());
 }
 
@@ -377,7 +393,7 @@ fn a_late_will_replaces_no_value_that_another_client_retained_after_its_node_was
         let node_heard_at = heard_ms.map(|ms| UnixMillis(START + ms));
         let ends = vec![ConnectionEnd { node_heard_at, ..ConnectionEnd::lost(old.epoch) }];
         home.propose(Command::DisconnectDevices(DisconnectDevices { ends }));
-        assert_eq!(home.publish_will(&old), DeviceAnswer::WillsPublished(vec![0]));
+        assert_eq!(home.publish_will(&old), Answer::WillsPublished(vec![0]));
         assert_eq!(home.retained("status")[0].1, value, "{publisher}, {heard_ms:?}");
     }
 }
@@ -460,7 +476,7 @@ fn a_cursor_from_the_lost_entries_of_another_broker_group_skips_no_new_message()
         cuts: [(2, 40)].into(),
         ..SettleStreams::default()
     }));
-    assert_eq!(home.propose(Command::BindTopic(bind)), DeviceAnswer::Changed(false));
+    assert_eq!(home.propose(Command::BindTopic(bind)), Answer::Bound(BindOutcome::Changed(false)));
     let bindings = home.replica.state.bindings();
     let position = home.connect("sensor", |_| {}).state.position(&bindings.topics["plant"].streams[0]);
     assert_eq!((position, bindings.closed_at(2)), (Some(40), Some(40)), "loss");

@@ -70,7 +70,7 @@ impl Bed {
         let expire = ExpireMessages { topic, stored_before, cause, retention, queues };
         assert!(matches!(
             self.replica.propose(&Command::ExpireMessages(expire)),
-            Answer::Expired { messages: 1.., .. }
+            Answer::Expired(Expired { messages: 1.., .. })
         ));
     }
 

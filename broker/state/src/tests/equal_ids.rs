@@ -65,7 +65,7 @@ fn of_two_delayed_messages_one_is_recalled_and_the_other_comes() {
     assert_eq!(replica.propose(&recall), Answer::Recalled(RecallOutcome::Recalled));
     replica.pass_ms(1_000);
     let fire = Command::FireTimers(FireTimers { through: replica.now, max: 10 });
-    assert_eq!(replica.propose(&fire), Answer::Fired { fired: 1, more: false });
+    assert_eq!(replica.propose(&fire), Answer::Fired(Fired { fired: 1, more: false }));
 }
 
 /// What an older release would answer, it has to be as long as one is in the group.

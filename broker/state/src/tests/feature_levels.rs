@@ -65,7 +65,10 @@ fn a_command_is_not_applied_below_the_level_that_it_declares() {
     raise(&mut replica, FeatureLevel::new(1));
     assert_eq!(replica.propose(&command), Answer::Refused(Refusal::Malformed));
     raise(&mut replica, required.level);
-    assert!(matches!(replica.propose(&command), Answer::ConsumerGroup { created: true, .. }));
+    assert!(matches!(
+        replica.propose(&command),
+        Answer::ConsumerGroup(ConsumerGroupResult { created: true, .. })
+    ));
 }
 
 /// A new command that declared a released level would stop the members that run that release.

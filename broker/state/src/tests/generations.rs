@@ -31,12 +31,14 @@ impl Growing {
         let mut replica = Replica::in_memory();
         let settings = TopicSettings { message_type: MessageType::Fifo, ..TopicSettings::normal(queues) };
         let create = CreateTopic { name: "steps".to_owned(), settings };
-        let Answer::Topic { id: topic, .. } = replica.propose(&Command::CreateTopic(create)) else {
+        let Answer::Topic(TopicResult { id: topic, .. }) = replica.propose(&Command::CreateTopic(create))
+        else {
             panic!("a topic");
         };
         let settings = ConsumerGroupSettings { fifo: true, ..ConsumerGroupSettings::default() };
         let create = CreateConsumerGroup { name: "workers".to_owned(), settings };
-        let Answer::ConsumerGroup { id: group, .. } = replica.propose(&Command::CreateConsumerGroup(create))
+        let Answer::ConsumerGroup(ConsumerGroupResult { id: group, .. }) =
+            replica.propose(&Command::CreateConsumerGroup(create))
         else {
             panic!("a group");
         };
@@ -304,7 +306,8 @@ fn a_consumer_group_that_comes_later_begins_with_the_old_generation_and_a_reset_
     assert_eq!(offsets(&steps.receive(10)), [(2, 0)]);
     let settings = ConsumerGroupSettings { fifo: true, ..ConsumerGroupSettings::default() };
     let create = CreateConsumerGroup { name: "late".to_owned(), settings };
-    let Answer::ConsumerGroup { id: late, .. } = steps.replica.propose(&Command::CreateConsumerGroup(create))
+    let Answer::ConsumerGroup(ConsumerGroupResult { id: late, .. }) =
+        steps.replica.propose(&Command::CreateConsumerGroup(create))
     else {
         panic!("a group");
     };

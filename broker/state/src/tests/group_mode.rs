@@ -139,7 +139,7 @@ fn a_group_that_is_set_to_pop_does_not_wait_for_who_pulled() {
     let set = SetPops { consumer_group: bed.group, pops: true };
     assert_eq!(
         bed.replica.propose(&Command::SetPops(set)),
-        Answer::ConsumerGroup { id: bed.group, created: false }
+        Answer::ConsumerGroup(ConsumerGroupResult { id: bed.group, created: false })
     );
     assert!(bed.replica.state.pops(bed.group));
     bed.join(member("a", "*").popping());
@@ -175,7 +175,8 @@ fn a_change_does_the_same_on_a_replica_that_came_from_a_snapshot() {
     let mut bed = Bed::new();
     let settings = TopicSettings { message_type: MessageType::Fifo, ..TopicSettings::normal(1) };
     let create = CreateTopic { name: "ordered".to_owned(), settings };
-    let Answer::Topic { id: topic, .. } = bed.replica.propose(&Command::CreateTopic(create)) else {
+    let Answer::Topic(TopicResult { id: topic, .. }) = bed.replica.propose(&Command::CreateTopic(create))
+    else {
         panic!("no topic")
     };
     bed.replica.propose(&Command::PrepareGeneration(PrepareGeneration {

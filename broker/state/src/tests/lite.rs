@@ -141,7 +141,7 @@ impl Bed {
 pub(super) fn lite_parent(replica: &mut Replica, name: &str) -> TopicId {
     let settings = TopicSettings { message_type: MessageType::Lite, ..TopicSettings::normal(4) };
     match replica.propose(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings })) {
-        Answer::Topic { id, .. } => id,
+        Answer::Topic(TopicResult { id, .. }) => id,
         other => panic!("{other:?}"),
     }
 }

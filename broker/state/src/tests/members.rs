@@ -349,7 +349,7 @@ proptest! {
                         };
                         bed.replica.propose(&command);
                     }
-                    bed.replica.state.forget_heard();
+                    bed.replica.state.forget_heartbeats();
                 }
                 Step::Pass(ms) => bed.replica.pass_ms(ms),
             }

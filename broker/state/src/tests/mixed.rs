@@ -16,7 +16,9 @@ fn a_mixed_topic_takes_normal_delayed_and_half_messages() {
         let settings = TopicSettings { message_type: MessageType::Delay, ..TopicSettings::normal(2) };
         Command::CreateMixedTopic(CreateTopic { name: name.to_owned(), settings })
     };
-    let Answer::Topic { id, created: true } = replica.propose(&create("orders")) else { panic!("not made") };
+    let Answer::Topic(TopicResult { id, created: true }) = replica.propose(&create("orders")) else {
+        panic!("not made")
+    };
     let view = replica.state.topic_by_id(id).expect("made");
     assert_eq!(view.settings, TopicSettings::normal(2));
     let taken = [MessageType::Normal, MessageType::Delay, MessageType::Transaction];
@@ -24,7 +26,7 @@ fn a_mixed_topic_takes_normal_delayed_and_half_messages() {
     assert!(taken.into_iter().all(|of| view.takes(of)) && !refused.into_iter().any(|of| view.takes(of)));
 
     let plain = replica.topic("plain", 2);
-    assert_eq!(replica.propose(&create("plain")), Answer::Topic { id: plain, created: false });
+    assert_eq!(replica.propose(&create("plain")), Answer::Topic(TopicResult { id: plain, created: false }));
     let view = replica.state.topic_by_id(plain).expect("there");
     assert!(view.takes(MessageType::Normal) && !view.takes(MessageType::Delay), "it stays as it is");
     set(&mut replica, plain, true);

@@ -205,7 +205,7 @@ impl Replica {
     pub(super) fn topic(&mut self, name: &str, queues: u32) -> TopicId {
         let settings = TopicSettings::normal(queues);
         match self.propose(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings })) {
-            Answer::Topic { id, .. } => id,
+            Answer::Topic(TopicResult { id, .. }) => id,
             other => panic!("{other:?}"),
         }
     }
@@ -214,7 +214,7 @@ impl Replica {
         let settings = ConsumerGroupSettings::default();
         let command = CreateConsumerGroup { name: name.to_owned(), settings };
         match self.propose(&Command::CreateConsumerGroup(command)) {
-            Answer::ConsumerGroup { id, .. } => id,
+            Answer::ConsumerGroup(ConsumerGroupResult { id, .. }) => id,
             other => panic!("{other:?}"),
         }
     }

@@ -29,7 +29,8 @@ impl Ordered {
         let topic = replica.topic("steps", queues);
         let settings = ConsumerGroupSettings { fifo: true, ..ConsumerGroupSettings::default() };
         let command = CreateConsumerGroup { name: "workers".to_owned(), settings };
-        let Answer::ConsumerGroup { id: group, .. } = replica.propose(&Command::CreateConsumerGroup(command))
+        let Answer::ConsumerGroup(ConsumerGroupResult { id: group, .. }) =
+            replica.propose(&Command::CreateConsumerGroup(command))
         else {
             panic!("a group");
         };
@@ -188,7 +189,7 @@ fn the_queues_of_a_topic_with_order_stay_as_they_are() {
         replica.propose(&Command::UpdateTopic(UpdateTopic { name: name.clone(), settings }))
     };
     assert_eq!(update(5), Answer::Refused(Refusal::QueuesOfOrderedTopic));
-    assert!(matches!(update(4), Answer::Topic { created: false, .. }));
+    assert!(matches!(update(4), Answer::Topic(TopicResult { created: false, .. })));
 }
 
 #[test]

@@ -191,7 +191,7 @@ fn lag_counts_what_is_ready_and_what_is_in_flight() {
 fn with_priorities(replica: &mut Replica, queues: u32) -> TopicId {
     let settings = TopicSettings { message_type: MessageType::Priority, ..TopicSettings::normal(queues) };
     match replica.propose(&Command::CreateTopic(CreateTopic { name: "urgent".to_owned(), settings })) {
-        Answer::Topic { id, .. } => id,
+        Answer::Topic(TopicResult { id, .. }) => id,
         other => panic!("{other:?}"),
     }
 }

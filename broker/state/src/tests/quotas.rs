@@ -14,8 +14,8 @@ pub(super) fn change(topic: usize, messages_per_second: u64) -> Command {
         burst_ms: 3,
         max_wait_ms: 4,
     };
-    let deed = Deed { by: "r".to_owned(), from: String::new(), what: "w".to_owned() };
-    Command::ChangeQuota(ChangeQuota { deed, key, limits: (messages_per_second > 0).then_some(limits) })
+    let action = AuditedAction { by: "r".to_owned(), from: String::new(), what: "w".to_owned() };
+    Command::ChangeQuota(ChangeQuota { action, key, limits: (messages_per_second > 0).then_some(limits) })
 }
 
 #[test]

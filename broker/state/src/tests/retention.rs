@@ -34,7 +34,9 @@ impl Bed {
         let (mut messages, mut unread) = (0, 0);
         for plan in plans {
             match self.replica.propose(&Command::ExpireMessages(plan)) {
-                Answer::Expired { messages: m, unread: u } => (messages, unread) = (messages + m, unread + u),
+                Answer::Expired(Expired { messages: m, unread: u }) => {
+                    (messages, unread) = (messages + m, unread + u)
+                }
                 other => panic!("{other:?}"),
             }
         }
@@ -61,7 +63,7 @@ impl Bed {
     fn release(&mut self) -> u64 {
         let below = self.replica.state.log_pins().edge();
         match self.replica.propose(&Command::ReleaseLog(ReleaseLog { below })) {
-            Answer::LogReleased { below } => below.get(),
+            Answer::LogReleased(below) => below.get(),
             other => panic!("{other:?}"),
         }
     }
@@ -110,7 +112,7 @@ impl Bed {
     fn fire(&mut self) -> u32 {
         let through = self.replica.now;
         match self.replica.propose(&Command::FireTimers(FireTimers { through, max: 100 })) {
-            Answer::Fired { fired, .. } => fired,
+            Answer::Fired(Fired { fired, .. }) => fired,
             other => panic!("{other:?}"),
         }
     }
@@ -162,7 +164,7 @@ fn nothing_goes_early_or_by_a_setting_that_is_no_longer_in_force() {
     bed.send(0, "a");
     bed.replica.pass_ms(2 * HOUR_MS);
     let plan = bed.replica.state.expiry_plan(bed.replica.now, HOUR_MS, None).remove(0);
-    let nothing = Answer::Expired { messages: 0, unread: 0 };
+    let nothing = Answer::Expired(Expired { messages: 0, unread: 0 });
     let ahead = ExpireMessages { stored_before: bed.replica.now, ..plan.clone() };
     assert_eq!(bed.replica.propose(&Command::ExpireMessages(ahead)), nothing, "early by log time");
     let beyond = ExpireMessages { queues: vec![(QueueId(0), 99), (QueueId(7), 1)], ..plan.clone() };
@@ -174,7 +176,11 @@ fn nothing_goes_early_or_by_a_setting_that_is_no_longer_in_force() {
     let keep = SetTopicRetention { topic: bed.topic, retention_ms: None };
     bed.replica.propose(&Command::SetTopicRetention(keep));
     let answer = bed.replica.propose(&Command::ExpireMessages(beyond));
-    assert_eq!(answer, Answer::Expired { messages: 1, unread: 0 }, "never beyond the end of the queue");
+    assert_eq!(
+        answer,
+        Answer::Expired(Expired { messages: 1, unread: 0 }),
+        "never beyond the end of the queue"
+    );
     assert_eq!(bed.range(0), 1..1);
 
     let keep = SetTopicRetention { topic: bed.topic, retention_ms: Some(0) };

@@ -61,7 +61,7 @@ impl Bed {
 
     fn fire(&mut self) {
         let command = FireTimers { through: self.replica.now, max: 100 };
-        assert!(matches!(self.replica.propose(&Command::FireTimers(command)), Answer::Fired { .. }));
+        assert!(matches!(self.replica.propose(&Command::FireTimers(command)), Answer::Fired(_)));
     }
 
     /// What is in the only queue of a topic: where, and the id and attempts of each message.
@@ -248,7 +248,7 @@ fn the_log_keeps_a_message_while_it_waits_whatever_the_leader_thinks() {
     assert!(below > entry.physical);
     assert_eq!(bed.tell(&failure), SendBackOutcome::Waits);
     let released = bed.replica.propose(&Command::ReleaseLog(ReleaseLog { below }));
-    let Answer::LogReleased { below } = released else { panic!("{released:?}") };
+    let Answer::LogReleased(below) = released else { panic!("{released:?}") };
     assert!(below <= entry.physical, "{below}");
     assert!(bed.replica.state.log_pins().edge() <= entry.physical);
     bed.replica.pass_ms(60_000);
@@ -304,7 +304,7 @@ fn a_waiting_retry_leaves_its_segment_and_comes_once_at_its_time() {
         assert_eq!(below.get() / SEGMENT, segment as u64);
         assert_eq!(
             bed.replica.propose(&Command::ReleaseLog(ReleaseLog { below })),
-            Answer::LogReleased { below }
+            Answer::LogReleased(below)
         );
     }
     assert_eq!(bed.replica.propose(&carried[0]), Answer::Carried(0), "its copy is released");

@@ -92,7 +92,7 @@ fn queues_may_become_more_and_never_fewer() {
     assert_eq!(update(1), Answer::Refused(Refusal::QueuesCannotShrink));
     assert_eq!(update(0), Answer::Refused(Refusal::QueueCount));
     assert_eq!(update(1_000_000_000), Answer::Refused(Refusal::QueueCount));
-    assert_eq!(update(200), Answer::Topic { id: topic, created: false });
+    assert_eq!(update(200), Answer::Topic(TopicResult { id: topic, created: false }));
     assert_eq!(replica.state.queue_ranges(topic).map(|ranges| ranges.len()), Some(200));
 }
 

@@ -12,7 +12,7 @@ pub(super) fn delays(directory: Option<&Path>) -> Delays {
     let settings = TopicSettings { message_type: MessageType::Delay, ..TopicSettings::normal(2) };
     let create = CreateTopic { name: "later".to_owned(), settings };
     let topic = match replica.propose(&Command::CreateTopic(create)) {
-        Answer::Topic { id, .. } => id,
+        Answer::Topic(TopicResult { id, .. }) => id,
         other => panic!("{other:?}"),
     };
     Delays { replica, topic }
@@ -38,7 +38,7 @@ impl Delays {
 
     fn fire_through(&mut self, through: UnixMillis, max: u32) -> (u32, bool) {
         match self.replica.propose(&Command::FireTimers(FireTimers { through, max })) {
-            Answer::Fired { fired, more } => (fired, more),
+            Answer::Fired(Fired { fired, more }) => (fired, more),
             other => panic!("{other:?}"),
         }
     }

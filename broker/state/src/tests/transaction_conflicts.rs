@@ -91,7 +91,7 @@ impl Bed {
     fn release_all(&mut self) -> PhysicalOffset {
         self.replica.log.skip(3 * SEGMENT);
         match self.replica.propose(&Command::ReleaseLog(ReleaseLog { below: PhysicalOffset(u64::MAX) })) {
-            Answer::LogReleased { below } => below,
+            Answer::LogReleased(below) => below,
             other => panic!("{other:?}"),
         }
     }

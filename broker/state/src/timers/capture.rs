@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::Timers;
 use super::queue::rewind::EarlierFires;
 use super::queue::{SealedTimers, Timer, TimerRun, TimerTail};
+use crate::encoding::record_keys::TimerKey;
 use crate::index::runs::Numbered;
-use crate::names::TimerKey;
 
 /// Tells which timers of the runs and tails are no longer pending.
 #[derive(Debug, Clone)]

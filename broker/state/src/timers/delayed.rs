@@ -13,13 +13,12 @@ use super::Timers;
 use super::commands::{AppendDelayed, FireTimers, RecallTimer};
 use super::queue::Timer;
 use crate::defects::{self, Defect};
-use crate::encoding::record_keys::{Alone, RecordKey};
+use crate::encoding::record_keys::{Alone, RecordKey, TimerKey};
 use crate::index::consume_queue::span::IndexEntry;
 use crate::kernel::Kernel;
 use crate::kernel::effects::Effects;
 use crate::kernel::refusal::Refusal;
 use crate::kernel::window::{TIMER_QUEUE, WindowEntry, WindowKey};
-use crate::names::TimerKey;
 
 /// The result of `FireTimers`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

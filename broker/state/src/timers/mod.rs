@@ -15,6 +15,7 @@ use ledgermq_common::PhysicalOffset;
 
 use self::queue::TimerQueue;
 use self::retries::WaitingRetry;
+use crate::encoding::record_keys::TimerKey;
 use crate::kernel::Kernel;
 use crate::kernel::effects::Effects;
 use crate::kernel::feature::{DeletedMessages, Feature, OwedScan};
@@ -22,7 +23,7 @@ use crate::kernel::inconsistency::{Inconsistency, require};
 use crate::kernel::references::{Owed, OwedRecord};
 use crate::kernel::state::HasKernel;
 use crate::kernel::time::Rewind;
-use crate::names::{ConsumerGroupId, TimerKey, TopicId};
+use crate::names::{ConsumerGroupId, TopicId};
 
 #[derive(Debug, Default)]
 pub(crate) struct Timers {

@@ -4,10 +4,11 @@ use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 
 use super::HasTimers;
+use crate::encoding::record_keys::TimerKey;
 use crate::kernel::state::State;
 use crate::kernel::window::TIMER_QUEUE;
 use crate::message::record::Record;
-use crate::names::{TimerKey, TopicId};
+use crate::names::TopicId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimerState {

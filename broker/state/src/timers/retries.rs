@@ -13,9 +13,9 @@ use super::commands::{CARRIED_REFERENCE_AT, CarryRetry};
 use super::queue::Timer;
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::in_map;
-use crate::encoding::record_keys::{Alone, RecordKey};
+use crate::encoding::record_keys::{Alone, RecordKey, TimerKey};
 use crate::kernel::Kernel;
-use crate::names::{TimerKey, TopicId};
+use crate::names::TopicId;
 
 /// What a reference refers to that waits for its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

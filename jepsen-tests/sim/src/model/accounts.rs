@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_state::{
-    Answer, BatchPartlyStored, Command, ConsumerGroupId, DeadLetterReason, DeliveryEpoch, ExpireMessages,
-    ResetId, ResetProgress, StoreBatch, StoredAt, TopicId,
+    Answer, BatchPartlyStored, Command, ConsumerGroupId, ConsumerGroupResult, DeadLetterReason, DeadLettered,
+    DeliveryEpoch, ExpireMessages, ResetId, ResetProgress, StoreBatch, StoredAt, TopicId, TopicResult,
 };
 
 use super::moved_letters::MovedLetters;
@@ -218,13 +218,13 @@ impl Accounts {
     ) -> Option<Result<(), String>> {
         let at = (index, now);
         match (command, answer) {
-            (Command::CreateTopic(create), Answer::Topic { id, .. }) => {
+            (Command::CreateTopic(create), Answer::Topic(TopicResult { id, .. })) => {
                 self.books.insert(*id, Book::ALL.into_iter().find(|book| book.topic() == create.name)?);
                 Some(Ok(()))
             }
             (
                 Command::CreateConsumerGroup(create) | Command::AutoCreateConsumerGroup(create),
-                Answer::ConsumerGroup { id, .. },
+                Answer::ConsumerGroup(ConsumerGroupResult { id, .. }),
             ) => {
                 let reader = Reader::ALL.into_iter().find(|reader| reader.group() == create.name)?;
                 self.readers.insert(*id, reader);
@@ -273,7 +273,7 @@ impl Accounts {
                 let check = |of: &mut Deliveries, _: &_| of.change(at, change, suspends, *outcome);
                 Some(self.with(change.consumer_group, book, check))
             }
-            (Command::DeadLetter(letters), Answer::DeadLettered { outcomes, .. }) => {
+            (Command::DeadLetter(letters), Answer::DeadLettered(DeadLettered { outcomes, .. })) => {
                 let book = *self.books.get(&letters.topic)?;
                 let mut more = Vec::new();
                 let result = self.with(letters.consumer_group, book, |of, _| {
@@ -327,7 +327,7 @@ impl Accounts {
                 self.subscribed.insert((reset.consumer_group, book));
                 Some(named(index, self.reset(index, book, reset, *queues)))
             }
-            (Command::ExpireMessages(expire), Answer::Expired { .. }) => {
+            (Command::ExpireMessages(expire), Answer::Expired(_)) => {
                 let book = *self.books.get(&expire.topic)?;
                 Some(named(index, self.expire(index, book, expire)))
             }

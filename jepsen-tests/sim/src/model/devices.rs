@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ledgermq_common::devices::StreamId;
-use ledgermq_state::{Answer, Command, DeviceAnswer};
+use ledgermq_state::{Answer, Command, ConnectOutcome, PublishOutcome, SubscribeOutcome};
 
 #[derive(Default)]
 pub struct Devices {
@@ -35,11 +35,24 @@ struct Copies {
 impl Devices {
     /// `None`: the entry is not about devices.
     pub fn apply(&mut self, index: u64, command: &Command, answer: &Answer) -> Option<Result<(), String>> {
-        let Answer::Device(answer) = answer else { return None };
+        let is_fenced = match answer {
+            Answer::Published(PublishOutcome::Fenced) | Answer::Subscribed(SubscribeOutcome::Fenced) => true,
+            Answer::Connected(_)
+            | Answer::Published(_)
+            | Answer::Subscribed(_)
+            | Answer::Reported(_)
+            | Answer::Disconnected(_)
+            | Answer::SessionEnded(_)
+            | Answer::WillsPublished(_)
+            | Answer::Bound(_)
+            | Answer::SessionsChanged(_) => false,
+            _ => return None,
+        };
         let epoch = match (command, answer) {
-            (Command::ConnectDevice(connect), DeviceAnswer::Connected { session, .. })
-                if session.epoch == index =>
-            {
+            (
+                Command::ConnectDevice(connect),
+                Answer::Connected(ConnectOutcome::Connected { session, .. }),
+            ) if session.epoch == index => {
                 let client = &connect.head.client_id;
                 let old = self.connected.iter().find(|(_, (of, _))| of == client).map(|(epoch, _)| *epoch);
                 old.into_iter().for_each(|epoch| self.end(epoch, true));
@@ -58,7 +71,7 @@ impl Devices {
             (Command::ChangeSubscriptions(change), _) => change.epoch,
             _ => return Some(Ok(())),
         };
-        let is_right = self.connected.contains_key(&epoch) != (*answer == DeviceAnswer::Fenced);
+        let is_right = self.connected.contains_key(&epoch) != is_fenced;
         Some(
             is_right
                 .then_some(())

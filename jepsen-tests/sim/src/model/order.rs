@@ -20,8 +20,9 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_state::command::AppendedMessage;
 use ledgermq_state::{
-    Answer, ChangeOutcome, Command, ConsumerGroupId, DeadLetter, DeadLetterReason, DeliveryEpoch,
-    DeliveryOutcome, Generation, Granted, LeaseInOrder, Refusal, StoredAt, TopicId,
+    Answer, ChangeOutcome, Command, ConsumerGroupId, ConsumerGroupResult, DeadLetter, DeadLetterReason,
+    DeadLettered, DeliveryEpoch, DeliveryOutcome, Generation, Granted, LeaseInOrder, Refusal, StoredAt,
+    TopicId, TopicResult,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -205,13 +206,15 @@ impl Order {
         answer: &Answer,
     ) -> Option<Result<(), String>> {
         let result = match (command, answer) {
-            (Command::CreateTopic(create), Answer::Topic { id, .. }) if create.name == ORDERED_TOPIC => {
+            (Command::CreateTopic(create), Answer::Topic(TopicResult { id, .. }))
+                if create.name == ORDERED_TOPIC =>
+            {
                 self.topic = Some(*id);
                 Ok(())
             }
             (
                 Command::CreateConsumerGroup(create) | Command::AutoCreateConsumerGroup(create),
-                Answer::ConsumerGroup { id, .. },
+                Answer::ConsumerGroup(ConsumerGroupResult { id, .. }),
             ) if create.name == ORDERED_GROUP => {
                 self.group = Some(*id);
                 self.attempts_max = create.settings.attempts_max;
@@ -236,7 +239,7 @@ impl Order {
                 }
                 Ok(())
             }
-            (Command::DeadLetter(command), Answer::DeadLettered { outcomes, .. })
+            (Command::DeadLetter(command), Answer::DeadLettered(DeadLettered { outcomes, .. }))
                 if Some(command.topic) == self.topic =>
             {
                 self.give_up(now, command, outcomes)
@@ -246,7 +249,7 @@ impl Order {
             {
                 self.moved_letters.apply(&mut self.letters, command, *outcome).map(drop)
             }
-            (Command::ExpireMessages(expire), Answer::Expired { .. }) if Some(expire.topic) == self.topic => {
+            (Command::ExpireMessages(expire), Answer::Expired(_)) if Some(expire.topic) == self.topic => {
                 for (queue, min) in &expire.queues {
                     let end = self.next_offset.get(queue).copied().unwrap_or(0);
                     for place in (0..(*min).min(end)).map(|offset| (*queue, QueueOffset(offset))) {

@@ -1,6 +1,6 @@
 //! The compacted topic. It has one client, which checks its contents itself.
 
-use ledgermq_state::{Answer, Command, TopicId};
+use ledgermq_state::{Answer, Command, TopicId, TopicResult};
 
 pub const TABLE_TOPIC: &str = "prices";
 
@@ -15,11 +15,13 @@ impl Table {
     /// Returns whether the entry is about this topic, or about kept files.
     pub fn apply(&mut self, command: &Command, answer: &Answer) -> bool {
         match (command, answer) {
-            (Command::CreateTopic(create), Answer::Topic { id, .. }) if create.name == TABLE_TOPIC => {
+            (Command::CreateTopic(create), Answer::Topic(TopicResult { id, .. }))
+                if create.name == TABLE_TOPIC =>
+            {
                 self.topic = Some(*id);
                 true
             }
-            (Command::ConfigureTopic(configure), Answer::Topic { .. }) => self.topic == Some(configure.topic),
+            (Command::ConfigureTopic(configure), Answer::Topic(_)) => self.topic == Some(configure.topic),
             (Command::AppendBatches(append), Answer::BatchesAppended(_)) => {
                 append.batches.iter().all(|(_, record)| self.topic == Some(record.topic))
             }

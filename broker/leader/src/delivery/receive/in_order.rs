@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
 use ledgermq_state as state;
-use ledgermq_state::Command;
-use ledgermq_state::{ConsumerGroupView, IndexEntry, OrderKey, OrderedPlan, TopicView};
+use ledgermq_state::{ConsumerGroupView, IndexEntry, OrderKey, OrderedPlan, TopicView, Typed};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records, fills_answer};
 use crate::consumers::subscriptions::Others;
@@ -37,9 +36,10 @@ impl super::Poll<'_> {
     /// As `look`, for a group that consumes in order.
     pub(super) async fn look_in_order(&self, skipped_min: usize, others: &Others) -> Result<Look, Ended> {
         let Some(mut plan) = self.plan_in_order(others)? else { return Ok(Look::Nothing) };
-        let gaps = plan.take_gaps(self.client).map(Command::LeaseMessages);
+        let gaps = plan.take_gaps(self.client).map(Typed::LeaseMessages);
         if let Some(skip) = &gaps {
-            self.delivery.kernel.propose(skip.encode(self.delivery.kernel.now())).await?;
+            // If the topic or the consumer group is gone, the next look reports that.
+            let _ = self.delivery.kernel.propose(skip.encode(self.delivery.kernel.now())).await?;
         }
         let loading = self
             .delivery
@@ -56,7 +56,7 @@ impl super::Poll<'_> {
         }
         let planned: Vec<_> = plan.messages().iter().map(|m| ((m.queue, m.offset), m.entry)).collect();
         let more = planned.len() >= self.batch as usize || fills_answer(&planned);
-        let command = Command::LeaseInOrder(plan.command(
+        let command = Typed::LeaseInOrder(plan.command(
             self.client,
             self.request.invisible_ms,
             self.request.auto_renew,

@@ -4,8 +4,7 @@
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state as state;
-use ledgermq_state::Command;
-use ledgermq_state::{LiteReceive, TopicView};
+use ledgermq_state::{LiteReceive, TopicView, Typed};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records};
 use crate::kernel::errors::Ended;
@@ -26,7 +25,7 @@ impl super::Poll<'_> {
         };
         let planned: Vec<_> =
             plan.messages().map(|(queue, offset, entry)| ((queue, offset), entry)).collect();
-        let command = Command::LeaseInOrder(plan.command(
+        let command = Typed::LeaseInOrder(plan.command(
             self.request.invisible_ms,
             self.request.auto_renew,
             self.request.attempt_id.as_deref().unwrap_or_default(),

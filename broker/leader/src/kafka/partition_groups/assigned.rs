@@ -14,8 +14,8 @@ use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_proto::admin::partition_group_operation::{ConsumerHeartbeat, Names};
 use ledgermq_proto::admin::partition_group_result::{AssignedGroup, AssignedMember};
 use ledgermq_state::{
-    BrokerState, CatalogId, Command, GroupRefusal, JoinPartitionGroup, LeavePartitionGroup, MemberProfile,
-    MemberRef, Ownership, TopicSelection,
+    BrokerState, CatalogId, GroupOutcome, GroupRefusal, JoinPartitionGroup, LeavePartitionGroup,
+    MemberProfile, MemberRef, Ownership, TopicSelection, Typed,
 };
 
 use super::assignors::Target;
@@ -36,7 +36,7 @@ const ATTEMPTS_MAX: usize = 8;
 const SETTLING_MEMBERS_MAX: usize = 128;
 
 /// The command of a step, if it needs one, and its result.
-type Step<T> = Result<(Option<Command>, T), GroupRefusal>;
+type Step<T> = Result<(Option<Typed<GroupOutcome>>, T), GroupRefusal>;
 
 /// Computes a step and proposes it. The steps of a group take turns, so that they do not invalidate each other.
 async fn run<T>(
@@ -81,7 +81,7 @@ pub(super) async fn heartbeat(
     if epoch == LEAVE_EPOCH {
         let leave = LeavePartitionGroup { group: group.to_owned(), members: vec![member] };
         // A refusal means that the member is gone, perhaps by an earlier attempt.
-        drop(propose_and_wake(kafka, group, Command::LeavePartitionGroup(leave)).await?);
+        drop(propose_and_wake(kafka, group, Typed::LeavePartitionGroup(leave)).await?);
         return Ok(Response::AssignedMember(AssignedMember { epoch, ..Default::default() }));
     }
     check_texts(beat)?;

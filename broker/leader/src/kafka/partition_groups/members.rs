@@ -7,9 +7,8 @@ use ledgermq_edge::request::CallContext;
 use ledgermq_proto::admin::partition_group_operation::{Join, Leave, Member, Sync};
 use ledgermq_proto::admin::partition_group_result::{Assignment, Generation};
 use ledgermq_state::{
-    AssignPartitions, BrokerState, Command, GROUP_METADATA_BYTES_MAX, GroupPhase, GroupRefusal,
-    JoinPartitionGroup, LeavePartitionGroup, MemberProfile, MemberRef, MemberView, Opaque,
-    PARTITION_GROUP_MEMBERS_MAX,
+    AssignPartitions, BrokerState, GROUP_METADATA_BYTES_MAX, GroupPhase, GroupRefusal, JoinPartitionGroup,
+    LeavePartitionGroup, MemberProfile, MemberRef, MemberView, Opaque, PARTITION_GROUP_MEMBERS_MAX, Typed,
 };
 
 use super::convert::{
@@ -59,7 +58,7 @@ pub(super) async fn join(
         JoinPartitionGroup { group: group.to_owned(), protocol_type, is_new: join.is_new, member: profile };
     let joined = match kafka.kernel.state.assigns_partitions(group) {
         true => assigned::classic_join(kafka, &command).await?,
-        false => propose_and_wake(kafka, group, Command::JoinPartitionGroup(command)).await?.map(drop),
+        false => propose_and_wake(kafka, group, Typed::JoinPartitionGroup(command)).await?.map(drop),
     };
     Ok(joined.map_or_else(refusal, |()| check(kafka, group, &member, generation)))
 }
@@ -97,7 +96,7 @@ pub(super) async fn sync(kafka: &Kafka, group: &str, sync: &Sync) -> Result<Resp
             return Ok(refusal(GroupRefusal::Full));
         }
         let command = AssignPartitions { group: group.to_owned(), leader: member.clone(), assignments };
-        if let Err(refused) = propose_and_wake(kafka, group, Command::AssignPartitions(command)).await? {
+        if let Err(refused) = propose_and_wake(kafka, group, Typed::AssignPartitions(command)).await? {
             return Ok(refusal(refused));
         }
     }
@@ -135,7 +134,7 @@ pub(super) async fn heartbeat(kafka: &Kafka, group: &str, member: &Member) -> Re
 pub(super) async fn leave(kafka: &Kafka, group: &str, leave: &Leave) -> Result<Response, Ended> {
     within("the list of members", leave.members.len(), PARTITION_GROUP_MEMBERS_MAX)?;
     let members = leave.members.iter().map(read_member).collect::<Result<_, _>>()?;
-    let command = Command::LeavePartitionGroup(LeavePartitionGroup { group: group.to_owned(), members });
+    let command = Typed::LeavePartitionGroup(LeavePartitionGroup { group: group.to_owned(), members });
     Ok(done(propose_and_wake(kafka, group, command).await?))
 }
 

@@ -31,8 +31,7 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::partition_group_operation::{Commit, Describe, FetchOffsets};
 use ledgermq_proto::admin::partition_group_result::Done;
 use ledgermq_state::{
-    Answer, Command, CommitPartitionOffsets, DeletePartitionGroup, DeletePartitionOffsets, GroupOutcome,
-    GroupRefusal,
+    CommitPartitionOffsets, DeletePartitionGroup, DeletePartitionOffsets, GroupOutcome, GroupRefusal, Typed,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -40,7 +39,7 @@ use tokio::sync::watch;
 use self::convert::{read_offsets, write_refusal};
 use super::Kafka;
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::levels::require_level;
 
@@ -105,7 +104,7 @@ pub(crate) async fn execute(
             let topics = topics.map(|of| (of.topic.clone(), of.partitions.clone())).collect();
             let delete =
                 DeletePartitionOffsets { group: group.to_owned(), version: LogIndex(of.version), topics };
-            done(propose(&kafka.kernel, Command::DeletePartitionOffsets(delete)).await?)
+            done(propose(&kafka.kernel, Typed::DeletePartitionOffsets(delete)).await?)
         }
     };
     Ok(wire::PartitionGroupResult { kind: Some(response) })
@@ -142,17 +141,18 @@ pub(crate) fn name_of(request: &Request) -> &'static str {
     }
 }
 
-async fn propose(kernel: &Kernel, command: Command) -> Result<GroupOutcome, Ended> {
+async fn propose(kernel: &Kernel, command: Typed<GroupOutcome>) -> Result<GroupOutcome, Ended> {
     require_level(kernel, features::PARTITION_CATALOG, "a consumer group of partitions")?;
-    match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::PartitionGroup(outcome) => Ok(outcome),
-        other => Err(unexpected("a command of a partition group", &other)),
-    }
+    Ok(kernel.propose(command.encode(kernel.now())).await??)
 }
 
 /// Proposes a command that may end the waits of a group's members. A wait also checks every second, for the case
 /// that the proposer is cancelled.
-async fn propose_and_wake(kafka: &Kafka, group: &str, command: Command) -> Result<GroupOutcome, Ended> {
+async fn propose_and_wake(
+    kafka: &Kafka,
+    group: &str,
+    command: Typed<GroupOutcome>,
+) -> Result<GroupOutcome, Ended> {
     let outcome = propose(&kafka.kernel, command).await;
     kafka.partition_groups.signal(group).send_replace(());
     outcome
@@ -175,7 +175,7 @@ async fn commit(kafka: &Kafka, group: &str, commit: &Commit) -> Result<Response,
     let (request, offsets) = (convert::read_request_id(commit.request), read_offsets(&commit.offsets)?);
     let command =
         CommitPartitionOffsets { group: group.to_owned(), member: member.clone(), request, offsets };
-    let outcome = propose(&kafka.kernel, Command::CommitPartitionOffsets(command)).await?;
+    let outcome = propose(&kafka.kernel, Typed::CommitPartitionOffsets(command)).await?;
     if outcome.is_ok() && member.generation.is_some() {
         timers::record_heartbeat(kafka, group, &member.id);
     }
@@ -226,7 +226,7 @@ async fn delete(kernel: &Kernel, group: &str, dry_run: bool) -> Result<Response,
         Some(view) if !view.members.is_empty() => Err(GroupRefusal::NotEmpty),
         Some(_) if dry_run => Ok(Vec::new()),
         Some(_) => {
-            propose(kernel, Command::DeletePartitionGroup(DeletePartitionGroup { group: group.to_owned() }))
+            propose(kernel, Typed::DeletePartitionGroup(DeletePartitionGroup { group: group.to_owned() }))
                 .await?
         }
     }))

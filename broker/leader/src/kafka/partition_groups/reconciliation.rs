@@ -15,9 +15,9 @@ use ledgermq_edge::kafka::consumer_protocol::{PROTOCOL_TYPE, plain_assignment, r
 use ledgermq_edge::kafka::partition_groups::{ASSIGNORS, BROKER_ASSIGNOR_PREFIX};
 use ledgermq_proto::admin::partition_group_member::TopicPartitions;
 use ledgermq_state::{
-    AssignmentBasis, BrokerState, CatalogId, Command, GROUP_METADATA_BYTES_MAX, GroupHeader, GroupMember,
-    GroupPhase, GroupRefusal, MemberProfile, MemberRef, Ownership, PartitionGroupView, ReconcileMember,
-    ReturnToClassic, TopicPartition, TopicSelection,
+    AssignmentBasis, BrokerState, CatalogId, GROUP_METADATA_BYTES_MAX, GroupHeader, GroupMember,
+    GroupOutcome, GroupPhase, GroupRefusal, MemberProfile, MemberRef, Ownership, PartitionGroupView,
+    ReconcileMember, ReturnToClassic, TopicPartition, TopicSelection, Typed,
 };
 
 use super::assignors::{self, Target, Topics};
@@ -218,21 +218,21 @@ impl Draft {
     }
 
     /// The command that hands the group back to its members, once all of them are classic and in the same epoch.
-    pub fn return_to_classic(&self) -> Option<Command> {
+    pub fn return_to_classic(&self) -> Option<Typed<GroupOutcome>> {
         let (group, version, generation) =
             (&self.header.name, self.header.version, self.ownership.first()?.epoch);
         let is_ready =
             |own: &Arc<Ownership>| own.is_classic && own.epoch == generation && own.revoking.is_empty();
         (self.ownership.iter().all(is_ready))
-            .then(|| Command::ReturnToClassic(ReturnToClassic { group: group.clone(), version, generation }))
+            .then(|| Typed::ReturnToClassic(ReturnToClassic { group: group.clone(), version, generation }))
     }
 
     /// `None` if the step changes nothing. It must follow [`Self::retarget`].
-    pub fn command(&self, group: &str, at: usize) -> Option<Command> {
+    pub fn command(&self, group: &str, at: usize) -> Option<Typed<GroupOutcome>> {
         self.changed.first()?;
         let member = self.members[at].profile.clone();
         let change = |at: &usize| (self.members[*at].profile.id.clone(), Arc::clone(&self.ownership[*at]));
-        Some(Command::ReconcileMember(ReconcileMember {
+        Some(Typed::ReconcileMember(ReconcileMember {
             group: group.to_owned(),
             version: self.header.version,
             phase_began: self.header.phase_began,

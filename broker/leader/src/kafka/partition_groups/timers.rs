@@ -16,7 +16,8 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{LogIndex, Term};
 use ledgermq_edge::Edge;
 use ledgermq_state::{
-    Command, ExpireGroupMembers, ExpirePartitionGroups, GroupPhase, PartitionGroupView, TimeOutRebalance,
+    Command, ExpireGroupMembers, ExpirePartitionGroups, GroupOutcome, GroupPhase, PartitionGroupView,
+    TimeOutRebalance, Typed,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -69,7 +70,12 @@ pub(super) fn record_heartbeat(kafka: &Kafka, group: &str, member: &str) {
 
 impl Timers {
     /// Returns the commands that are due, each with its group. `groups` are all that have members.
-    fn check(&mut self, term: Term, now: Instant, groups: &[PartitionGroupView]) -> Vec<(String, Command)> {
+    fn check(
+        &mut self,
+        term: Term,
+        now: Instant,
+        groups: &[PartitionGroupView],
+    ) -> Vec<(String, Typed<GroupOutcome>)> {
         let is_continued = self.checked.is_some_and(|(last_term, at)| last_term == term && now < at + STALL);
         let mut before = std::mem::take(&mut self.groups);
         if !is_continued {
@@ -88,7 +94,7 @@ impl Timers {
 }
 
 impl GroupTimers {
-    fn check(&mut self, now: Instant, view: &PartitionGroupView) -> Option<Command> {
+    fn check(&mut self, now: Instant, view: &PartitionGroupView) -> Option<Typed<GroupOutcome>> {
         let has_passed = |since: Instant, ms: u32| now >= since + Duration::from_millis(ms.into());
         let (mut before, mut silent) = (std::mem::take(&mut self.last_seen), Vec::new());
         for member in &view.members {
@@ -116,7 +122,7 @@ impl GroupTimers {
         let since = self.phase.filter(|(began, _)| *began == phase_began).map_or(now, |(_, since)| since);
         self.phase = Some((phase_began, since));
         if !silent.is_empty() {
-            return Some(Command::ExpireGroupMembers(ExpireGroupMembers { group, members: silent }));
+            return Some(Typed::ExpireGroupMembers(ExpireGroupMembers { group, members: silent }));
         }
         let timeout_ms = view.members.iter().map(|member| member.profile.rebalance_timeout_ms).max()?;
         // Static members that do not join are removed by their session timeout alone.
@@ -129,7 +135,7 @@ impl GroupTimers {
             }
         };
         (has_effect && has_passed(since, timeout_ms))
-            .then_some(Command::TimeOutRebalance(TimeOutRebalance { group, phase_began }))
+            .then_some(Typed::TimeOutRebalance(TimeOutRebalance { group, phase_began }))
     }
 }
 
@@ -173,11 +179,11 @@ pub(crate) async fn coordinate_partition_groups(kafka: Weak<Kafka>, edge: Edge) 
 
 async fn propose_due(
     kafka: &Kafka,
-    due: Vec<(String, Command)>,
+    due: Vec<(String, Typed<GroupOutcome>)>,
     checks_retention: bool,
 ) -> Result<(), Ended> {
     for (group, command) in due {
-        match &command {
+        match command.command() {
             Command::ExpireGroupMembers(of) => tracing::info!(
                 target: LOG_TARGET,
                 consumer_group = ?group,
@@ -214,7 +220,7 @@ async fn propose_due(
             consumer_groups = ?Vec::from_iter(groups.iter().map(|(name, _)| name).take(32)),
             "removing unused consumer groups and their offsets (consumer_groups.offsets_retention_s)"
         );
-        drop(propose(&kafka.kernel, Command::ExpirePartitionGroups(ExpirePartitionGroups { groups })).await?);
+        drop(propose(&kafka.kernel, Typed::ExpirePartitionGroups(ExpirePartitionGroups { groups })).await?);
     }
     Ok(())
 }
@@ -247,7 +253,7 @@ mod tests {
         let (mut timers, start) = (Timers::default(), Instant::now());
         checks.into_iter().find_map(|(second, term)| {
             let due = timers.check(Term(term), start + Duration::from_secs(second), groups).pop();
-            due.map(|(_, command)| (second, command))
+            due.map(|(_, typed)| (second, typed.command().clone()))
         })
     }
 

@@ -11,10 +11,10 @@ use ledgermq_edge::kafka::producers::{ListProducers, ProducerReply, ProducerRequ
 use ledgermq_edge::request::{Code, GroupResponse, Refused, topic_not_found};
 use ledgermq_proto::forward as pb;
 use ledgermq_state::command::{Marker, TransactionSerial};
-use ledgermq_state::{Answer, Command, CoordinatorOutcome, ParticipantOutcome, ProducerRejection};
+use ledgermq_state::{CoordinatorOutcome, ParticipantOutcome, ProducerRejection, Typed};
 
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 
 const LOG_TARGET: &str = log_target!("kafka::producers");
 
@@ -25,13 +25,13 @@ const LISTED_PRODUCERS_MAX: usize = 50_000;
 pub(crate) async fn execute(kernel: &Kernel, request: &ProducerRequest) -> Result<GroupResponse, Ended> {
     let reply = |reply| Ok(GroupResponse::Producer(reply));
     let command = match request {
-        ProducerRequest::Init(init) => Command::InitProducer(wire::read_init(init)?),
-        ProducerRequest::Extend(extend) => Command::ExtendTransaction(wire::read_extend(extend)?),
-        ProducerRequest::AddOffsets(add) => Command::AddTransactionOffsets(wire::read_add_offsets(add)?),
-        ProducerRequest::Decide(decide) => Command::DecideTransaction(wire::read_decide(decide)?),
-        ProducerRequest::EndEpoch(decide) => Command::EndEpoch(wire::read_decide(decide)?),
+        ProducerRequest::Init(init) => Typed::InitProducer(wire::read_init(init)?),
+        ProducerRequest::Extend(extend) => Typed::ExtendTransaction(wire::read_extend(extend)?),
+        ProducerRequest::AddOffsets(add) => Typed::AddTransactionOffsets(wire::read_add_offsets(add)?),
+        ProducerRequest::Decide(decide) => Typed::DecideTransaction(wire::read_decide(decide)?),
+        ProducerRequest::EndEpoch(decide) => Typed::EndEpoch(wire::read_decide(decide)?),
         ProducerRequest::Complete(serial) => {
-            Command::CompleteTransaction(TransactionSerial { serial: *serial })
+            Typed::CompleteTransaction(TransactionSerial { serial: *serial })
         }
         ProducerRequest::FindSerial(name) => {
             return reply(ProducerReply::Serial(kernel.state.transaction_serial(name).unwrap_or(0)));
@@ -54,12 +54,12 @@ pub(crate) async fn execute(kernel: &Kernel, request: &ProducerRequest) -> Resul
             let begin = wire::read_open(open)?;
             // Each further partition of a transaction repeats this step.
             if !kernel.state.has_begun_transaction(&begin) {
-                participate(kernel, Command::BeginTransaction(begin)).await?;
+                participate(kernel, Typed::BeginTransaction(begin)).await?;
             }
             return Ok(GroupResponse::Done);
         }
         ProducerRequest::WriteMarkers(markers) => {
-            participate(kernel, Command::WriteMarkers(wire::read_markers(markers)?)).await?;
+            participate(kernel, Typed::WriteMarkers(wire::read_markers(markers)?)).await?;
             return Ok(GroupResponse::Done);
         }
     };
@@ -96,15 +96,15 @@ pub(crate) fn name_of(request: &ProducerRequest) -> &'static str {
     }
 }
 
-async fn coordinate(kernel: &Kernel, command: Command) -> Result<CoordinatorOutcome, Ended> {
-    match kernel.propose(command.encode(kernel.now())).await? {
-        Answer::Coordinated(outcome) => Ok(outcome),
-        other => Err(unexpected("a command of the transaction coordinator", &other)),
-    }
+async fn coordinate(
+    kernel: &Kernel,
+    command: Typed<CoordinatorOutcome>,
+) -> Result<CoordinatorOutcome, Ended> {
+    Ok(kernel.propose(command.encode(kernel.now())).await??)
 }
 
 /// Applies a step of a transaction, after aborting an orphaned one of the same producer.
-async fn participate(kernel: &Kernel, step: Command) -> Result<(), Ended> {
+async fn participate(kernel: &Kernel, step: Typed<ParticipantOutcome>) -> Result<(), Ended> {
     while let ParticipantOutcome::Orphan(abort) = propose_step(kernel, &step).await? {
         abort_orphan(kernel, abort).await?;
     }
@@ -112,7 +112,7 @@ async fn participate(kernel: &Kernel, step: Command) -> Result<(), Ended> {
 }
 
 async fn abort_orphan(kernel: &Kernel, abort: Marker) -> Result<(), Ended> {
-    propose_step(kernel, &Command::WriteMarkers(abort)).await?;
+    propose_step(kernel, &Typed::WriteMarkers(abort)).await?;
     tracing::warn!(
         target: LOG_TARGET,
         group = %kernel.name,
@@ -122,11 +122,11 @@ async fn abort_orphan(kernel: &Kernel, abort: Marker) -> Result<(), Ended> {
     Ok(())
 }
 
-async fn propose_step(kernel: &Kernel, step: &Command) -> Result<ParticipantOutcome, Ended> {
-    match kernel.propose(step.encode(kernel.now())).await? {
-        Answer::Participated(outcome) => Ok(outcome),
-        other => Err(unexpected("a step of a transaction", &other)),
-    }
+async fn propose_step(
+    kernel: &Kernel,
+    step: &Typed<ParticipantOutcome>,
+) -> Result<ParticipantOutcome, Ended> {
+    Ok(kernel.propose(step.encode(kernel.now())).await??)
 }
 
 fn list_producers(kernel: &Kernel, list: &ListProducers) -> Result<ProducerReply, Refused> {

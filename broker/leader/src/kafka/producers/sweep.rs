@@ -16,7 +16,7 @@ use ledgermq_edge::Edge;
 use ledgermq_edge::kafka::producers::ProducerRequest;
 use ledgermq_edge::request::CallContext;
 use ledgermq_state::command::{Marker, TransactionSerial};
-use ledgermq_state::{Command, CoordinatorOutcome, DecidedTransaction, DueTransaction};
+use ledgermq_state::{CoordinatorOutcome, DecidedTransaction, DueTransaction, Typed};
 
 use super::{abort_orphan, coordinate, participate, wire};
 use crate::kernel::Kernel;
@@ -58,7 +58,7 @@ async fn end(kernel: &Kernel, edge: &Edge, due: DueTransaction) {
 }
 
 async fn time_out(kernel: &Kernel, edge: &Edge, serial: u64) -> Result<(), Ended> {
-    let time_out = Command::TimeOutTransaction(TransactionSerial { serial });
+    let time_out = Typed::TimeOutTransaction(TransactionSerial { serial });
     let CoordinatorOutcome::Decided(decided) = coordinate(kernel, time_out).await? else { return Ok(()) };
     let producer = decided.marker.producer.producer;
     tracing::info!(
@@ -72,11 +72,11 @@ async fn finish(kernel: &Kernel, edge: &Edge, decided: DecidedTransaction) -> Re
     let DecidedTransaction { marker, participants: mut others } = decided;
     if let Some(position) = others.iter().position(|group| group == kernel.name.as_str()) {
         others.remove(position);
-        participate(kernel, Command::WriteMarkers(marker)).await?;
+        participate(kernel, Typed::WriteMarkers(marker)).await?;
     }
     let markers = ProducerRequest::WriteMarkers(wire::write_markers(marker));
     edge.kafka().tell_participants(&CallContext::internal(STEP_TIMEOUT), &others, markers).await?;
-    coordinate(kernel, Command::CompleteTransaction(TransactionSerial { serial: marker.serial }))
+    coordinate(kernel, Typed::CompleteTransaction(TransactionSerial { serial: marker.serial }))
         .await
         .map(drop)
 }

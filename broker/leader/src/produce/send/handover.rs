@@ -4,11 +4,11 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, features};
 use ledgermq_edge::produce::record_batches::packing;
 use ledgermq_edge::request::{Purpose, Question, SendRequest};
-use ledgermq_state::{Answer, Command, Generation, HandOverSends, TopicView};
+use ledgermq_state::{Generation, HandOverSends, TopicView, Typed};
 
 use super::{Sent, Target, resends};
 use crate::kernel::Kernel;
-use crate::kernel::errors::{Ended, unexpected};
+use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::produce::Producers;
 
@@ -57,8 +57,6 @@ async fn settle(kernel: &Kernel, question: Purpose, keys: impl FnOnce() -> Vec<u
         return Ok(barrier(kernel).await?);
     }
     let command = HandOverSends { keys: keys(), is_taken_back: question == Purpose::Ask(Question::TakeBack) };
-    match kernel.propose(Command::HandOverSends(command).encode(kernel.now())).await? {
-        Answer::Noted => Ok(()),
-        other => Err(unexpected("HandOverSends", &other)),
-    }
+    kernel.propose(Typed::HandOverSends(command).encode(kernel.now())).await??;
+    Ok(())
 }

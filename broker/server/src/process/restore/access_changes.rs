@@ -109,9 +109,9 @@ fn describe(command: &Command) -> Option<(String, String)> {
     let texts = |texts: Vec<String>| if texts.is_empty() { "all".to_owned() } else { texts.join("; ") };
     match command {
         Command::ChangeRole(of) if of.change != RoleChange::Create => {
-            let what = AuditEvent::parse(&of.deed.what)
-                .map_or_else(|| of.deed.what.clone(), |event| event.to_string());
-            Some((of.deed.by.clone(), what))
+            let what = AuditEvent::parse(&of.action.what)
+                .map_or_else(|| of.action.what.clone(), |event| event.to_string());
+            Some((of.action.by.clone(), what))
         }
         Command::ChangeAccess(of) => {
             let user = &of.user;
@@ -139,7 +139,7 @@ fn describe(command: &Command) -> Option<(String, String)> {
                     )
                 }
             };
-            Some((of.deed.by.clone(), what))
+            Some((of.action.by.clone(), what))
         }
         _ => None,
     }

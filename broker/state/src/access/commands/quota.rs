@@ -8,13 +8,13 @@
 use bytes::BytesMut;
 use ledgermq_common::quota::{QuotaKey, QuotaLimits};
 
-use super::users::Deed;
+use super::users::AuditedAction;
 use crate::encoding::encoded::{Encoded, encoded_fields};
 use crate::encoding::wire::{FieldReader, MalformedField};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeQuota {
-    pub deed: Deed,
+    pub action: AuditedAction,
     pub key: QuotaKey,
     /// `None` deletes the rule.
     pub limits: Option<QuotaLimits>,
@@ -25,17 +25,17 @@ encoded_fields!(QuotaLimits { messages_per_second, bytes_per_second, mode, burst
 
 impl Encoded for ChangeQuota {
     fn put(&self, out: &mut BytesMut) {
-        self.deed.put(out);
+        self.action.put(out);
         self.key.put(out);
         Vec::from_iter(self.limits).put(out);
     }
 
     fn read(reader: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let (deed, key) = (Encoded::read(reader, "deed")?, Encoded::read(reader, "key")?);
+        let (action, key) = (Encoded::read(reader, "action")?, Encoded::read(reader, "key")?);
         let limits: Vec<QuotaLimits> = Encoded::read(reader, "limits")?;
         if limits.len() > 1 {
             return Err(reader.malformed("limits"));
         }
-        Ok(Self { deed, key, limits: limits.first().copied() })
+        Ok(Self { action, key, limits: limits.first().copied() })
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! | Kind | Body |
 //! |---|---|
-//! | `ChangeAccess` | deed, user text, change |
-//! | `ChangeRole` | deed, role text, role change |
-//! | `NoteDeed` | deed |
+//! | `ChangeAccess` | action, user text, change |
+//! | `ChangeRole` | action, role text, role change |
+//! | `NoteDeed` | action |
 //!
 //! | Part | Bytes |
 //! |---|---|
-//! | deed | who did it text, from where text, what it was text; the leader's words, which stay as they are |
+//! | action | who did it text, from where text, what it was text; the leader's words, which stay as they are |
 //! | change | u8 and by that: 1 create (type u8, status u8, secret), 2 update (each of them or 0, the secret as a list of none or one), 3 delete, 4 set rules (policy u8, rules), 5 delete rules (policy u8, list of resources) |
 //! | role change | u8 and by that: 1 create, 2 delete, 3 set rules (list), 4 delete rules (list of resources), 5 grant and 6 revoke (list of texts) |
 //! | rule | resource text, actions u8 as bits, list of addresses as texts, flags u8 (1 allows; 2 not legacy, from feature level 4) |
@@ -25,8 +25,8 @@ use crate::encoding::wire::{FieldReader, MalformedField, put_text};
 
 /// Something that an administrator did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deed {
-    /// Empty where nobody has to say who he is.
+pub struct AuditedAction {
+    /// The principal; empty without authentication.
     pub by: String,
     pub from: String,
     pub what: String,
@@ -34,28 +34,28 @@ pub struct Deed {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeAccess {
-    pub deed: Deed,
+    pub action: AuditedAction,
     pub user: String,
     pub change: Change,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeRole {
-    pub deed: Deed,
+    pub action: AuditedAction,
     pub role: String,
     pub change: RoleChange,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteDeed {
-    pub deed: Deed,
+    pub action: AuditedAction,
 }
 
-encoded_fields!(Deed { by, from, what });
-encoded_fields!(ChangeAccess { deed, user, change });
-encoded_fields!(ChangeRole { deed, role, change });
+encoded_fields!(AuditedAction { by, from, what });
+encoded_fields!(ChangeAccess { action, user, change });
+encoded_fields!(ChangeRole { action, role, change });
 encoded_fields!(Role { name, rules, members });
-encoded_fields!(NoteDeed { deed });
+encoded_fields!(NoteDeed { action });
 encoded_fields!(User { name, kind, status, secret, custom, default });
 
 macro_rules! numbers {

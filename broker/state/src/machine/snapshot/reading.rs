@@ -2,7 +2,6 @@
 
 use std::io::{self, Read};
 
-use bytes::{Buf, BufMut};
 use ledgermq_common::{FeatureLevel, LogIndex};
 
 use super::{

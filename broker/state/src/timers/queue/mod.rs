@@ -44,10 +44,11 @@ use super::Timers;
 use crate::defects::{self, Defect};
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::{alone, in_set};
+use crate::encoding::record_keys::TimerKey;
 use crate::index::derived_files::FileKind;
 use crate::index::runs::sorted::{Entry, SortedRun, Source, merge};
 use crate::index::runs::{Sealed, u32_at, u64_at};
-use crate::names::{TimerKey, TopicId};
+use crate::names::TopicId;
 
 /// Recalled timers skipped when the next one is looked for; a fire then moves past them.
 const RECALLED_SKIPPED_MAX: usize = 4_096;
@@ -134,7 +135,6 @@ encoded_fields!(TimerProgress { fired_through, pending });
 
 alone! { Timers => TimerProgress, Timers.queue.progress }
 
-/// Its key says it all.
 in_set! { Recalled, Timers.queue.recalled }
 
 impl TimerQueue {

@@ -10,10 +10,9 @@ use ledgermq_common::PhysicalOffset;
 use super::TimerEntry;
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::alone;
-use crate::encoding::record_keys::{Alone, RecordKey};
+use crate::encoding::record_keys::{Alone, RecordKey, TimerKey};
 use crate::kernel::Kernel;
 use crate::kernel::time::Rewind;
-use crate::names::TimerKey;
 use crate::timers::Timers;
 
 /// The timers above `fired_through` that fired before a rewind.
