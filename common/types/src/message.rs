@@ -1,6 +1,6 @@
 //! A message as its producer made it: plain data that every protocol's front fills in and the log stores.
 //!
-//! How it lies in the log is in `broker/state/src/command/message.rs`, how it travels is each protocol's affair.
+//! How it lies in the log is in `broker/state/src/message/record.rs`, how it travels is each protocol's affair.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Draining a node, and the gateway in front of the brokers. Faults of whole machines, with the Java client, are in
-//! `jepsen-tests/failover`.
+//! `jepsen-tests/operations/failover`.
 
 use std::io::{Read as _, Write as _};
 

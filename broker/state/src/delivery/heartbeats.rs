@@ -7,14 +7,14 @@
 //! That alone would let every election extend an abandoned lock, such as one whose one-way unlock was lost with
 //! a node. So a lock that another client asks for is marked as *contested* in the log, and from then on its owner
 //! renews it by an entry, which removes the mark. Every replica notes on its own clock when it first saw the mark
-//! ([`BrokerState::watch_contested_locks`]). While the mark stays there was no renewal since then, so a new leader
+//! ([`State::watch_contested_locks`]). While the mark stays there was no renewal since then, so a new leader
 //! continues to count from that moment. No clocks of different nodes are compared.
 //!
 //! | Asked | Answer |
 //! |---|---|
-//! | [`BrokerState::plan_join`], for each heartbeat and group | what to propose, if anything |
-//! | [`BrokerState::plan_locks`], for each request to lock | what is held already, and what to propose for the rest |
-//! | [`BrokerState::silent_members`], every few seconds | which members to let go |
+//! | [`State::plan_join`], for each heartbeat and group | what to propose, if anything |
+//! | [`State::plan_locks`], for each request to lock | what is held already, and what to propose for the rest |
+//! | [`State::silent_members`], every few seconds | which members to let go |
 //!
 //! | Race | Who is right |
 //! |---|---|

@@ -1,8 +1,4 @@
-//! Consumer groups that a client created, and their expiry (ADR 0041).
-//!
-//! | Record | Key | Value |
-//! |---|---|---|
-//! | `AutoCreated` | `m` 6, consumer group u32 | none: the record exists or it does not |
+//! The expiry of consumer groups that a client created (ADR 0041).
 //!
 //! Invariant: a consumer group expires only if a new group of the same name would receive exactly the same
 //! messages. The leader decides which groups are idle; apply checks the rest again.

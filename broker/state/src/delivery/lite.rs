@@ -1,24 +1,16 @@
-//! Lite topics: very many small queues below one parent topic, who reads them, and what their
-//! commands do.
-//!
-//! A lite topic is a queue of its parent with a number from [`LITE_QUEUE_MIN`] on, so the index, the
-//! progress of consumer groups, leases, handles and dead letters treat it like any queue. Numbers are
-//! given out in log order per parent and never again: a handle of a lite topic that went can never
-//! be taken for one of a lite topic made later under the same name.
+//! Who reads the [lite topics](crate::kernel::lite) of a parent topic, and what their commands do.
 //!
 //! | Part | Key | Derived |
 //! |---|---|---|
-//! | [`LiteTopic`] | parent, queue | `names`: parent, name → queue |
 //! | [`LiteClient`]: what a client of a consumer group reads, and what was taken from it | consumer group, client | `readers`: parent, queue → consumer group, client |
-//! | [`LiteParent`] | parent | |
 //! | [`GroupAttributes`] | consumer group | |
 //!
 //! | Invariant | Kept by |
 //! |---|---|
-//! | a group that is exclusive has one reader of a lite topic | [`Applied::sync_lite`] takes the others' away |
+//! | a group that is exclusive has one reader of a lite topic | [`Delivery::sync_lite`] takes the others' away |
 //! | what was taken away does not come back by a repeated full list | it stays marked until the client leaves it out or adds it anew |
-//! | nothing is delivered to a client that does not read the lite topic any more | apply of a lease asks [`LiteTopics::reads`] |
-//! | a lite topic goes only when nobody reads it and no message waits | [`Applied::expire_lite`] judges again, by log time |
+//! | nothing is delivered to a client that does not read the lite topic any more | apply of a lease asks [`LiteReaders::reads`] |
+//! | a lite topic goes only when nobody reads it and no message waits | [`Delivery::expire_lite`] judges again, by log time |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -338,9 +338,7 @@ impl Delivery {
             .unwrap_or_default()
             .max(kernel.histories.first_mark)
     }
-}
 
-impl Delivery {
     /// Only for an injected bug.
     pub(crate) fn move_offsets_back(&mut self) {
         self.offsets.committed.values_mut().for_each(|offset| *offset = offset.saturating_sub(2));

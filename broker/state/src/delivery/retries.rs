@@ -10,10 +10,6 @@
 //! | none is left, or the client wants no more | the reference goes to the dead letters at once |
 //! | a dead letter is given back | it is marked as such, and the reference goes to the retry topic |
 //!
-//! | Record | Key | Value |
-//! |---|---|---|
-//! | [`WaitingRetry`] | `r` 7, physical offset u64 of a reference that waits for its time | retry topic u32, physical offset u64 of the message |
-//!
 //! Invariants:
 //! - One failure counts once. It is known in the message-id window by the record that the consumer had and by the
 //!   last reset of the queue it came from. The id of the message is no part of it: that is the same at each attempt.

@@ -1,7 +1,7 @@
 //! Damage to the files of the derived state (ADR 0038).
 //!
 //! A lookup that meets a damaged block reports it here *before* it returns, and then returns less than the file has.
-//! The report is permanent. A result therefore counts only if [`BrokerState::damage`] is `None` *afterwards*, which is
+//! The report is permanent. A result therefore counts only if [`BrokerState::damage`](crate::BrokerState::damage) is `None` *afterwards*, which is
 //! checked wherever a result leaves the state:
 //!
 //! | Exit | Checked |

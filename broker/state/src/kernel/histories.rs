@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | `History` | `H` 1, its first leader epoch u32 | when it began, and where in the log |
 //! | `HistoryEnds` | `H` 2, topic u32, that epoch u32 | where each queue ended then; no record if all were empty |
-//! | `FollowedEpoch` | `H` 3, broker group u32 | its history to which the offsets of partition groups belong |
 //! | `LastCut` | `H` 4 | the newest cut of all broker groups |
 
 use std::collections::BTreeMap;

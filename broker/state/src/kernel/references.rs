@@ -1,4 +1,4 @@
-//! What the commands of retention do, and what pins the log.
+//! What pins the log.
 //!
 //! Everything that refers to bytes of the log does so through this state, in one of these ways:
 //!
@@ -8,7 +8,7 @@
 //! | a message that was [relocated](crate::storage::relocations) | the first entry of each lane |
 //! | a retained message that became visible late (commit, fire), a retained dead letter's message | [`LateReferences`] |
 //! | an undecided half, a pending timer, the message of a publishable transaction conflict | its identity, or where it was carried to |
-//! | a message that waits for its next attempt | [`WaitingRetry`] |
+//! | a message that waits for its next attempt | [`WaitingRetry`](crate::timers::retries::WaitingRetry) |
 //!
 //! Invariants:
 //! - No entry makes a reference to a byte that nothing referred to before, other than to its own. So

@@ -9,7 +9,7 @@
 //! | a time of the past, from which an age is counted | at most the new log time, so nothing ages by the correction |
 //! | the store time in an index or a kept file | the same, when it is read ([`TimeCaps`]) |
 //! | the delivery time of a delayed message | unchanged, because its producer chose it |
-//! | the time in a producer id or an operation id | continues ([`Applied::monotonic_time`]) |
+//! | the time in a producer id or an operation id | continues ([`Kernel::monotonic_time`]) |
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
@@ -201,9 +201,7 @@ impl Kernel {
             self.dirty.extend(rewind.cap(time).then_some(RecordKey::TimeMarks(Alone)));
         }
     }
-}
 
-impl Kernel {
     pub(crate) fn advance_time(&mut self, stamped_at: UnixMillis) {
         self.scalars.now = self.scalars.now.max(stamped_at);
         self.window.expire(self.scalars.now);

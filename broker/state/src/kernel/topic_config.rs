@@ -8,7 +8,7 @@
 //!
 //! Two settings have older records, which their own commands write at any feature level: `retention.ms` is in
 //! `TopicRetention`, and the effective `lite.topic.expiration` in `LiteParent`. `change_topic_config` writes them there,
-//! and [`BrokerState::full_topic_config`] reads them back.
+//! and [`State::full_topic_config`] reads them back.
 //!
 //! Invariant: no command here removes a queue, a message or an offset. Apply stores a message in any queue that the
 //! topic has; the leader checks counts and permissions before it proposes.

@@ -89,7 +89,7 @@ pub(crate) struct Delta {
 pub(crate) type Minimums = ChunkedMap<Box<[u64]>>;
 
 impl Applied {
-    /// Brings the entry of one topic in [`Applied::minimums`] up to date.
+    /// Brings the entry of one topic in `Unwritten::minimums` up to date.
     pub(super) fn refresh_minimums(&mut self, id: TopicId) {
         let Some(topic) = self.kernel.topics.get(&id) else {
             self.unwritten.minimums.remove(&id);

@@ -1,6 +1,4 @@
-//! The batch record, and `AppendBatches`, which appends such records to queues and answers each by itself (ADR 0065).
-//!
-//! `AppendBatches`: a list of (generation u32, batch record). The generation is 0 unless the topic is FIFO.
+//! The batch record, which holds many messages of one queue (ADR 0065).
 //!
 //! | Offset | Bytes | Field of the record |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! The fields of encoded [`MessageProperties`](super::MessageProperties), one by one and without decoding
+//! The fields of encoded [`MessageProperties`](crate::MessageProperties), one by one and without decoding
 //! them: apply looks at a few bytes of each message.
 
 /// A field as protobuf writes it: its number and wire type, and what it holds. Numbers hold nothing here.

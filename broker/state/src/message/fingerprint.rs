@@ -23,7 +23,7 @@ use super::record::{NewMessage, Record, ToRecord as _};
 const SEED: u64 = 0x7361_6d65_6e65_7373;
 /// Where RFC 1952 puts the time.
 const GZIP_TIME: std::ops::Range<usize> = 4..8;
-/// Trace context, born host and time of delivery in [`MessageProperties`](super::MessageProperties).
+/// Trace context, born host and time of delivery in [`MessageProperties`](crate::MessageProperties).
 const WRITTEN_ANEW: [u64; 3] = [5, 6, 41];
 
 /// Never 0.

@@ -1,15 +1,6 @@
-//! Commands of dead letters: messages a consumer group gives up, and their way back.
+//! The record of a dead letter or a retry, which refers to its message instead of copying it.
 //!
-//! `DeadLetter` ends deliveries and puts their messages into the group's dead-letter queue, both or
-//! neither. The body is not copied: what goes into the log is a record that refers to the message.
-//!
-//! | Bytes | Field |
-//! |---|---|
-//! | 4 | consumer group |
-//! | 4 | topic |
-//! | … | list of letters: queue u32, offset u64, epoch u64, then the dead-letter record |
-//!
-//! Dead-letter record. It shares the first eight bytes with the message record, so that a reader of
+//! It shares the first eight bytes with the message record, so that a reader of
 //! a queue can tell the two apart:
 //!
 //! | Offset | Bytes | Field |

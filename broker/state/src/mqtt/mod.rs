@@ -4,8 +4,8 @@
 //!
 //! | Record | Key | Value |
 //! |---|---|---|
-//! | `DeviceSession` | `s` 1, epoch u64 | [`DeviceSession`] |
-//! | `Retained` | `s` 2, number u64 | [`Retained`] |
+//! | `DeviceSession` | `s` 1, epoch u64 | [`DeviceSession`](crate::DeviceSession) |
+//! | `Retained` | `s` 2, number u64 | [`Retained`](crate::Retained) |
 //! | `Bindings` | `s` 3 | all bindings |
 //! | `DeviceCounters` | `s` 4 | [`Counters`] |
 //! | `Share` | `s` 5, number u64 | its consumer group, and how many sessions subscribe to it |

@@ -3,7 +3,6 @@
 //!
 //! `ExpireMessages`: topic u32, stored before u64 ms, cause u8 (1 time, 2 size of the log, 3 request,
 //! 4 size of the queue, followed by its limit u64), retention of the plan (own u8, u64 ms), list of (queue u32, new minimum u64).
-//! `SetTopicRetention`: topic u32, own u8, retention u64 ms (0: for ever).
 //! `ReleaseLog`: physical offset u64.
 //!
 //! `CarryRecords`: a list of records that are owed and would pin the log where they lie.

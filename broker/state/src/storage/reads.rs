@@ -2,7 +2,7 @@
 //!
 //! Not every offset of a queue has a message that a consumer may get:
 //!
-//! | Offset | [`BrokerState::spans`] | [`BrokerState::locate`] | [`BrokerState::read_queue`] |
+//! | Offset | [`State::spans`] | [`State::locate`] | [`State::read_queue`] |
 //! |---|---|---|---|
 //! | removed by compaction | skips it | `None` | skips it |
 //! | a transaction's marker, or a message that it aborted | returns it | `None` | skips it |
@@ -30,7 +30,7 @@ use crate::names::TopicId;
 
 /// Spans that are read under one view.
 const STEP_SPANS: usize = 1_024;
-/// [`BrokerState::read_queue`] returns after so many views without a message.
+/// [`State::read_queue`] returns after so many views without a message.
 const EMPTY_STEPS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -59,6 +59,7 @@ fn replay(pinned: &str, level: u32) -> (String, BTreeSet<u8>) {
         let (source, entries) = log.split_once('\n').expect("a title");
         replayed += &format!("# {source}\n");
         let state = Replica::at_first_level().state;
+        state.assert_invariants();
         let mut digest = state.state_digest();
         for entry in entries.lines().map(entry_of) {
             let kind = entry.payload.get(1).filter(|kind| !effective.contains(*kind));

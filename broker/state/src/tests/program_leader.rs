@@ -27,6 +27,7 @@ impl Leader {
             timers: Vec::new(),
             answers: Vec::new(),
         };
+        leader.replica.state.assert_invariants();
         leader.replica.topic("topic-0", 3);
         lite_parent(&mut leader.replica, "rooms");
         leader.replica.group("group-0");

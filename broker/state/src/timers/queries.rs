@@ -1,4 +1,4 @@
-//! What the executor asks the state about timers.
+//! Queries of timers.
 
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;

@@ -156,9 +156,7 @@ impl Outcomes {
         self.chunks.iter().take(full).all(|chunk| chunk.len() == CHUNK_OUTCOMES)
             && self.chunks.back().is_none_or(|chunk| (1..=CHUNK_OUTCOMES).contains(&chunk.len()))
     }
-}
 
-impl Outcomes {
     /// Returns the chunks that changed.
     pub(super) fn rewind(&mut self, rewind: Rewind) -> Vec<u64> {
         let mut touched = Vec::new();

@@ -1,4 +1,4 @@
-//! What the executor asks about transactions.
+//! Queries of transactions.
 
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;

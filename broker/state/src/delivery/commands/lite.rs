@@ -18,7 +18,6 @@
 //! Starts: 0 the last message, 1 the first, 2 behind the last, 3 an offset, 4 so many before the end.
 //!
 //! `ExpireLite`: parent topic u32, list of lite queues u32.
-//! `SetLiteTopic`: parent topic u32, idle time u64 ms, 0 for none.
 //! `SuspendDelivery`: as `ChangeInvisible`; the next delivery does not count as another attempt.
 
 use bytes::{BufMut, Bytes, BytesMut};

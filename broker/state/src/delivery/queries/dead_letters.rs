@@ -1,4 +1,4 @@
-//! What the executor asks the state about dead letters.
+//! Queries of dead letters.
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::dead_letter_topic;

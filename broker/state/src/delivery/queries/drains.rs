@@ -1,4 +1,4 @@
-//! What the executor asks about the generations of topics with order.
+//! Queries of how far consumer groups have drained the generations of a topic.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What the executor asks the state about the [ends of messages](crate::delivery::ends).
+//! Queries of the [ends of messages](crate::delivery::ends).
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The sizes of topics and the lag of consumer groups, for monitoring.
+//! The lag of consumer groups, for monitoring.
 //!
 //! A scan takes the lock once for each chunk, so that apply never waits for a million topics.
 

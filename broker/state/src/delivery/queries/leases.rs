@@ -1,5 +1,4 @@
-//! What the executor asks the applied state. Every answer is of one moment; by the time it is used
-//! more may be applied, which is why whatever changes the state is decided again in apply.
+//! Queries of leases and receipt handles.
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::receipt_handle::ReceiptHandle;

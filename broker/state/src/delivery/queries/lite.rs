@@ -1,4 +1,4 @@
-//! What the executor asks the state about lite topics: plans of receives, who is to be told that a lite
+//! Queries of lite topics: plans of receives, who is to be told that a lite
 //! topic was taken over, what has been idle.
 //!
 //! A plan of a client looks at the lite topics it reads and at nothing else, beginning at another one

@@ -1,4 +1,4 @@
-//! What the executor asks the state about offsets.
+//! Queries of offsets.
 
 use ledgermq_common::{QueueId, QueueOffset, ResetMark};
 

@@ -7,14 +7,14 @@
 //! | active tail | memory, under the state lock | by apply |
 //!
 //! Runs are derived. A run is written whole and synced before the checkpoint that names it commits, and it is
-//! verified in full when it is opened. Each read verifies its blocks again ([`Table`]).
+//! verified in full when it is opened. Each read verifies its blocks again ([`Table`](table::Table)).
 //!
 //! | Owner | Format of a run | A run is deleted when |
 //! |---|---|---|
 //! | [`consume_queue`](crate::index::consume_queue) | a directory of queues, whose entries are addressed by offset | its entries have expired |
-//! | [`key_index`](crate::kernel::key_index) | [`SortedRun`] | the log of its entries is released |
-//! | [`timers`](crate::timers::queue) | [`SortedRun`] | its timers have fired |
-//! | [`subject_index`](crate::index::subject_index), which writes its own runs | [`SortedRun`] | its messages have expired |
+//! | [`key_index`](crate::kernel::key_index) | [`SortedRun`](sorted::SortedRun) | the log of its entries is released |
+//! | [`timers`](crate::timers::queue) | [`SortedRun`](sorted::SortedRun) | its timers have fired |
+//! | [`subject_index`](crate::index::subject_index), which writes its own runs | [`SortedRun`](sorted::SortedRun) | its messages have expired |
 
 pub(crate) mod sorted;
 pub(crate) mod table;

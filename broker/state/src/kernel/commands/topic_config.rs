@@ -6,7 +6,7 @@
 //! | `SetRevokedPerm` | mask u8, revoked u8 |
 //! | `SetKvConfig` | namespace text, key text, optional value text |
 //!
-//! `SetLiteTopic`: topic u32, idle time of its lite topics u64 ms.
+//! `SetLiteTopic`: parent topic u32, idle time u64 ms, 0 for none.
 
 use ledgermq_common::topic_config::Values;
 

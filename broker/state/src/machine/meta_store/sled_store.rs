@@ -3,7 +3,7 @@
 //! | Key | Value |
 //! |---|---|
 //! | `h` | CRC32C u32 of the rest; number of records u64; sum of the records' hashes u64; the header |
-//! | any other (see [`records`](crate::records)) | CRC32C u32 of key and value; the value |
+//! | any other (see [`records`](crate::machine::records)) | CRC32C u32 of key and value; the value |
 //!
 //! The hash of a record is xxh3-64 of key and value. Count and sum are in the same batch as the
 //! records, so a record that silently went missing or came back is noticed, not only a damaged one.
@@ -222,9 +222,7 @@ impl SledStore {
         self.header = Some(Bytes::copy_from_slice(header));
         Ok(())
     }
-}
 
-impl SledStore {
     /// After a commit that found no room: what is there is that commit, or the one before. Which one has to
     /// be known, because the files of the other one are deleted.
     fn settle(&mut self, header: &[u8], full: MetaStoreError) -> Result<(), MetaStoreError> {

@@ -6,8 +6,6 @@
 //! | `PrepareGeneration` | topic u32, new generation u32, queues in this broker group u32, the layout before, the new layout |
 //! | `CloseGeneration` | topic u32, the generation that ends u32 |
 //! | `OpenGeneration` | topic u32, the generation that begins u32 |
-//! | `DrainGeneration` | consumer group u32, topic u32, generation u32, resets u32 |
-//! | `HoldMessageGroups` | as `DrainGeneration`, then a list of (order key u64, generation u32) |
 //! | `HandOverSends` | a list of keys u64, whether they are taken back u8 |
 //! | `AppendInOrder` | generation u32, then as `AppendMessages` |
 //!
@@ -65,7 +63,7 @@ pub struct OpenGeneration {
 /// Another broker group is about to store these sends, so this one must not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandOverSends {
-    /// From [`Self::key_of_message`] and [`Self::key_of_batch`].
+    /// From [`HandOverSends::key_of_message`] and [`HandOverSends::key_of_batch`].
     pub keys: Vec<u64>,
     /// The reverse: this broker group may store them again.
     pub is_taken_back: bool,

@@ -10,7 +10,7 @@
 //! | [`origins`] | the addresses that the messages had in the log |
 //! | [`store`] | the directory |
 //! | [`copy`] | the files as a stream, for a new replica or a backup |
-//! | [`size_limit`] | their share in the limit on disk space |
+//! | [`kept_size`](crate::retention::kept_size) | their share in the limit on disk space |
 //!
 //! Unlike the indexes, kept files cannot be rebuilt once their segments are deleted.
 
