@@ -53,11 +53,11 @@ pub enum Defect {
     DelayedTwice,
     /// A lease lasts half of what was asked for.
     ShortenedLease,
-    /// An acknowledgement is answered and not kept.
+    /// An acknowledgement is answered and not recorded.
     ForgottenAck,
     /// An old delivery acknowledges what somebody else has now.
     StaleAckTaken,
-    /// A changed invisible duration is answered and not kept.
+    /// A changed invisible duration is answered and not recorded.
     ChangeIgnored,
     /// A redelivery is the first attempt again.
     AttemptBack,
@@ -95,7 +95,7 @@ pub enum Defect {
     CopyLacksKeptFiles,
     /// A new leader has committed offsets of a while ago.
     OffsetBack,
-    /// A committed offset is answered and not kept.
+    /// A committed offset is answered and not recorded.
     CommitForgotten,
     /// A commit that arrives late takes the group back.
     LateCommitTaken,
@@ -119,7 +119,7 @@ pub enum Defect {
     AckOfAnother,
     /// A resumed device session has forgotten the packet ids of its exactly-once messages.
     HeldIdsForgotten,
-    /// The release of a packet id is answered and not kept.
+    /// The release of a packet id is answered and not recorded.
     ReleaseForgotten,
     /// A retry of a device's publish request is stored again.
     PublishRetryStored,

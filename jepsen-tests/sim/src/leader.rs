@@ -25,7 +25,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ledgermq_broker::execution::roster::{self, Change, Members};
 use ledgermq_broker::execution::{
-    Beside, EntryLimits, Executor, HostedGroup, Parts, Records, RetentionSettings, Settings,
+    Blocking, EntryLimits, Executor, HostedGroup, Parts, Records, RetentionSettings, Settings,
     TransactionSettings, Waiters,
 };
 use ledgermq_broker::metrics::Metrics;
@@ -101,7 +101,7 @@ impl Leader {
             clock: Arc::clone(&clock),
             // The model expects the stamps of the skewed clocks. `cluster::clocks` simulates the agreement.
             agreement: None,
-            beside: Beside::InPlace,
+            blocking: Blocking::InPlace,
             settings: settings(node, plan),
             metrics: Arc::clone(&metrics),
             quotas: Arc::default(),

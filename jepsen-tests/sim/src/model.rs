@@ -241,8 +241,8 @@ mod tests {
         ConsumerGroupSettings, CreateConsumerGroup, CreateTopic, MessageProperties, NewMessage, encode_append,
     };
     use ledgermq_state::{
-        AckEntry, AckMessages, BodyEncoding, ClientHash, ConsumerGroupId, DeliveryEpoch, DeliveryOutcome,
-        Granted, LeaseMessages, MessageType, StoredAt, TopicId, TopicSettings,
+        AckEntry, AckMessages, BodyEncoding, ClientHash, ConsumerGroupId, ConsumerGroupResult, DeliveryEpoch,
+        DeliveryOutcome, Granted, LeaseMessages, MessageType, StoredAt, TopicId, TopicResult, TopicSettings,
     };
 
     use super::*;

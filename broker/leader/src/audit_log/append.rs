@@ -201,8 +201,8 @@ async fn prepare_topic(kernel: &Kernel) -> Result<TopicId, Ended> {
     let config = Values::from([PERM.to(perm::READ), CLEANUP_POLICY.to("DELETE"), retention]);
     let command = match kernel.state.topic(AUDIT_TOPIC) {
         Some(topic) => {
-            let kept = kernel.state.topic_retention(topic.id, 0);
-            if !is_agreed || (kept.is_own && kept.retention_ms == retention_ms) {
+            let current = kernel.state.topic_retention(topic.id, 0);
+            if !is_agreed || (current.is_own && current.retention_ms == retention_ms) {
                 return Ok(topic.id);
             }
             Typed::ConfigureTopic(ConfigureTopic {

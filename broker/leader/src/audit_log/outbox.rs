@@ -11,11 +11,11 @@ use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 
 /// For a node that has not recorded an intent. `false`: the feature level is too low.
-pub(crate) async fn note(kernel: &Kernel, done: &wire::Deed) -> Result<bool, Ended> {
+pub(crate) async fn record(kernel: &Kernel, action: &wire::Deed) -> Result<bool, Ended> {
     if kernel.state.feature_level() < features::ACCESS {
         return Ok(false);
     }
-    let wire::Deed { by, from, what } = done.clone();
+    let wire::Deed { by, from, what } = action.clone();
     let command = NoteDeed { action: AuditedAction { by, from, what } };
     kernel.propose(Typed::NoteDeed(command).encode(kernel.now())).await??;
     Ok(true)

@@ -1,7 +1,7 @@
 //! What the members of consumer groups subscribe to, as far as their telemetry, receives and heartbeats say;
 //! and whether they agree.
 //!
-//! Memory of the leader. While all members of a group want the same of a topic nothing else is kept. Once
+//! Memory of the leader. While all members of a group want the same of a topic nothing else is stored. Once
 //! they differ, the filters are in the log as well (`SetFilters`), before the first receive of the newcomer
 //! is planned: so a later leader, which has not heard the members yet, knows what it must not pass over.
 //! It takes what it finds there for alive until the time to lapse is over. Before a transfer of leadership, the only filter
@@ -124,8 +124,8 @@ struct HeldFilter {
     wanted: Arc<Wanted>,
     left: Arc<LeftPlaces>,
     members: BTreeMap<ClientHash, Member>,
-    /// It may have members that are not remembered: kept until then at least.
-    kept_until: Option<Instant>,
+    /// It may have members that are not remembered: held until then at least.
+    held_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -164,7 +164,7 @@ impl Others {
 
 impl HeldFilter {
     fn new(wanted: Wanted) -> Self {
-        Self { wanted: Arc::new(wanted), left: Arc::default(), members: BTreeMap::new(), kept_until: None }
+        Self { wanted: Arc::new(wanted), left: Arc::default(), members: BTreeMap::new(), held_until: None }
     }
 }
 
@@ -229,7 +229,7 @@ impl Subscriptions {
             member.last_seen = now;
             member.polls += 1;
         } else {
-            held.kept_until = Some(lapses);
+            held.held_until = Some(lapses);
         }
         if is_dropped {
             subscribed.drop_lapsed(|_, member| !member.is_over());
@@ -241,7 +241,7 @@ impl Subscriptions {
     fn has_joined(&self, term: Term, key: Key, client: ClientHash, text: &FilterText) -> bool {
         let term_filters = self.term_filters(term);
         let held = term_filters.known.get(&key).and_then(|subscribed| subscribed.filters.get(text));
-        held.is_some_and(|held| held.kept_until.is_some() || held.members.contains_key(&client))
+        held.is_some_and(|held| held.held_until.is_some() || held.members.contains_key(&client))
     }
 
     /// The receive is over.
@@ -308,7 +308,7 @@ impl Subscriptions {
         let is_idle = |held: &HeldFilter| {
             let members = || held.members.values();
             members().all(|member| member.polls == 0)
-                && (held.kept_until.is_some() || members().any(|member| !member.is_over()))
+                && (held.held_until.is_some() || members().any(|member| !member.is_over()))
         };
         let mut term_filters = self.term_filters(term);
         let idle =
@@ -436,7 +436,7 @@ impl Subscribed {
     fn recorded(filters: Vec<String>, lapses: Instant) -> Self {
         let filters = filters.into_iter().map(FilterText);
         let held = filters.map(|text| {
-            let held = HeldFilter { kept_until: Some(lapses), ..HeldFilter::new(text.wanted()) };
+            let held = HeldFilter { held_until: Some(lapses), ..HeldFilter::new(text.wanted()) };
             (text, held)
         });
         Self { filters: held.collect(), ..Self::default() }
@@ -451,8 +451,8 @@ impl Subscribed {
         let mut is_dropped = false;
         self.filters.retain(|_, held| {
             held.members.retain(|client, member| is_alive(*client, member));
-            held.kept_until = held.kept_until.filter(|until| *until > now);
-            let keeps = !held.members.is_empty() || held.kept_until.is_some();
+            held.held_until = held.held_until.filter(|until| *until > now);
+            let keeps = !held.members.is_empty() || held.held_until.is_some();
             is_dropped |= !keeps;
             keeps
         });

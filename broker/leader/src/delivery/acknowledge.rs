@@ -105,7 +105,7 @@ pub(crate) async fn change_invisible(
     }
 }
 
-/// For a client that has kept only the mark of its receipt handle.
+/// For a client that has only the mark of its receipt handle.
 ///
 /// If that delivery holds no lease, the handle has an epoch that no delivery has. The command that uses it then
 /// decides whether the message was acknowledged, delivered again or never delivered.

@@ -1,6 +1,6 @@
 //! Deliveries of which this node knows that they were passed on to their client.
 //!
-//! In memory only, for leases that are renewed by the server. Kept for longer than the first lease lasts; afterwards
+//! In memory only, for leases that are renewed by the server. Remembered for longer than the first lease lasts; afterwards
 //! the renewal itself is the proof. [`renewal`](super::renewal) says how a new leader learns of them.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use ledgermq_state::DeliveryEpoch;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a generation collects; what it holds is kept for as long again.
+/// How long a generation collects; what it holds is remembered for as long again.
 const GENERATION: Duration = Duration::from_millis(2 * AUTO_RENEW_LEASE_MS);
 /// In one generation. Beyond that deliveries are not remembered, and their leases end once.
 const ARRIVED_MAX: usize = 4_000_000;

@@ -14,7 +14,7 @@ use super::HostedGroup;
 use crate::agreement::Limit;
 use crate::kernel::errors::Ended;
 use crate::kernel::figures::{Consumption, UnreadLoss};
-use crate::retention::expiry::LastLook;
+use crate::retention::expiry::RetentionPass;
 
 impl HostedGroup {
     pub fn id(&self) -> GroupId {
@@ -37,8 +37,8 @@ impl HostedGroup {
         self.kernel.leadership()
     }
 
-    pub fn last_look(&self) -> LastLook {
-        self.retainer.last_look()
+    pub fn last_retention_pass(&self) -> RetentionPass {
+        self.retainer.last_retention_pass()
     }
 
     pub fn leads(&self) -> bool {

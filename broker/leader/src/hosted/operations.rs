@@ -275,7 +275,7 @@ pub(super) async fn execute(
         }
         Operation::Cut(step) => Answered::Cut(backup::execute(&hosted.kernel, step).await?),
         Operation::NoteDeed(deed) => {
-            Answered::DeedNoted(audit_log::outbox::note(&hosted.kernel, deed).await?)
+            Answered::DeedNoted(audit_log::outbox::record(&hosted.kernel, deed).await?)
         }
         Operation::ListAudit(request) => {
             Answered::Audit(audit_log::read::list_changes(&hosted.kernel, request).await?)
@@ -664,7 +664,12 @@ fn show_retention(hosted: &HostedGroup, topic: &str) -> Result<wire::RetentionPa
         released_below: view.released_below.get(),
         purged_index: status.purged.map_or(0, |purged| purged.get()),
         oldest_ms: view.oldest_at.map_or(0, |at| at.get()),
-        held_by: hosted.retainer.last_look().holder.map(|holder| held_by(hosted, holder)).unwrap_or_default(),
+        held_by: hosted
+            .retainer
+            .last_retention_pass()
+            .holder
+            .map(|holder| held_by(hosted, holder))
+            .unwrap_or_default(),
         expired_messages: view.expired_messages,
         carried_records: view.carried_records,
         carried_bytes: view.carried_bytes,

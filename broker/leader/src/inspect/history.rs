@@ -11,7 +11,7 @@ use super::{Inspector, partition_history, selected_topic, stats};
 use crate::kafka::partition_groups::lag as partition_lag;
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
-use crate::traffic::{KEPT_MS, PRODUCERS, lag_key, point};
+use crate::traffic::{HISTORY_MS, PRODUCERS, lag_key, point};
 
 const LAGS_MAX: usize = 8_192;
 /// In place of a topic: no flow and no lag has this id.
@@ -58,7 +58,7 @@ pub(super) fn read(inspector: &Inspector, request: &ReadHistory) -> Result<wire:
     // An unknown consumer group has the id that no lag and no outgoing flow has.
     let id_of = |name: &str| inspector.kernel.state.consumer_group(name).map_or(PRODUCERS, |group| group.id);
     let group = Some(request.consumer_group.as_str()).filter(|name| !name.is_empty()).map(id_of);
-    let samples = inspector.history.since(inspector.kernel.now().get().saturating_sub(KEPT_MS));
+    let samples = inspector.history.since(inspector.kernel.now().get().saturating_sub(HISTORY_MS));
     let points = samples.iter().map(|sample| {
         let mut point = point(sample, topic, group);
         if let Some(lags) = sample.partition_lags.as_ref().filter(|_| has_partition_groups) {

@@ -4,18 +4,18 @@
 use ledgermq_edge::request::NotExecuted;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beside {
-    BlockingThreads,
+pub enum Blocking {
+    ThreadPool,
     InPlace,
 }
 
-impl Beside {
+impl Blocking {
     pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotExecuted> {
         match self {
-            Self::BlockingThreads => {
+            Self::ThreadPool => {
                 tokio::task::spawn_blocking(work).await.map_err(|error| match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
                     Err(_) => NotExecuted::Stopping,

@@ -44,7 +44,7 @@ use ledgermq_state::BrokerState;
 use tokio::sync::watch;
 
 use self::append_room::AppendRoom;
-use self::blocking::Beside;
+use self::blocking::Blocking;
 use self::opened_batches::OpenedBatches;
 use self::records::Records;
 use self::settings::Settings;
@@ -60,7 +60,7 @@ pub(crate) struct Kernel {
     pub(crate) node: NodeId,
     pub(crate) group: Group,
     pub(crate) records: Arc<dyn Records>,
-    pub(crate) blocking: Beside,
+    pub(crate) blocking: Blocking,
     pub(crate) state: Arc<BrokerState>,
     pub(crate) waiters: Arc<Waiters>,
     clock: Arc<dyn Clock>,
@@ -89,7 +89,7 @@ pub struct Parts {
     pub group: Group,
     /// Of the group's log.
     pub records: Arc<dyn Records>,
-    pub beside: Beside,
+    pub blocking: Blocking,
     pub state: Arc<BrokerState>,
     pub waiters: Arc<Waiters>,
     pub clock: Arc<dyn Clock>,
@@ -133,7 +133,7 @@ impl Kernel {
             node: parts.group.node(),
             group: parts.group,
             records: parts.records,
-            blocking: parts.beside,
+            blocking: parts.blocking,
             state: parts.state,
             waiters: parts.waiters,
             clock: parts.clock,

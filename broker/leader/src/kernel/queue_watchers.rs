@@ -64,7 +64,7 @@ impl QueueWatchers {
 }
 
 impl Wakeup for QueueWatch {
-    /// A notification is kept until it is awaited, so none can be lost.
+    /// A notification is stored until it is awaited, so none can be lost.
     fn arm(&mut self) {}
 
     async fn woken(&mut self) {

@@ -1,7 +1,7 @@
 //! The bytes that the state refers to by their place in the log or in a kept file.
 //!
 //! A part of its own ([`Parts`](super::Parts)): a simulation purges its logs however much of them is referred
-//! to, so that replicas fall behind what is kept, and still has its messages read.
+//! to, so that replicas fall behind the start of the log, and still has its messages read.
 //!
 //! Callers name a message by its queue and offset, and get the [`Addresses`] at which it was first stored. Only this
 //! module knows whether its bytes are in the log or in a kept file.

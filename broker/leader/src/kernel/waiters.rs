@@ -354,6 +354,6 @@ mod tests {
         drop(waiters.register(T, A).expect("room again"));
         drop(places);
         assert_eq!(count.get(), 0);
-        assert!(waiters.lines.lock().topics.is_empty(), "nothing is kept of lines nobody stands in");
+        assert!(waiters.lines.lock().topics.is_empty(), "an empty line is removed");
     }
 }

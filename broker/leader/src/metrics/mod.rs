@@ -1,4 +1,4 @@
-//! Figures of a broker process, kept where the work is done and read by `/metrics`.
+//! Metrics of a broker process, recorded where the work is done and read by `/metrics`.
 //!
 //! The hot path pays one read lock of a small map and a few relaxed additions per request, nothing
 //! per label. Names and label sets are those of RocketMQ 5 where RocketMQ has the figure.
@@ -169,7 +169,7 @@ impl Metrics {
         self.dead_letters.retain(of_both);
     }
 
-    /// Everything kept here, in the text format of Prometheus.
+    /// All metrics, in the text format of Prometheus.
     pub fn expose(&self, out: &mut Exposition) {
         let mut family = out.family(metrics::rocketmq_messages_in_total);
         for (topic, series) in self.topics.all() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ledgermq_state::{BrokerState, RouteVersion};
 use parking_lot::Mutex;
 
-/// Comparing the names of several broker groups takes a scan, so the result is kept until a topic changes.
+/// Comparing the names of several broker groups takes a scan, so the result is cached until a topic changes.
 #[derive(Debug, Default)]
 pub struct TopicCount(Mutex<(Vec<RouteVersion>, usize)>);
 

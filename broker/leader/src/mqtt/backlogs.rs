@@ -65,7 +65,7 @@ pub(super) async fn announce_retention(kernel: &Kernel, edge: &Edge) -> Result<(
     failure.map_or(Ok(()), |refused| Err(refused.into()))
 }
 
-/// Cuts the streams of a broker group that was recovered or restored after its leader epoch `seen`. Cursors from the
+/// Truncates the streams of a broker group that was recovered or restored after its leader epoch `seen`. Cursors from the
 /// lost entries would skip the messages that have their offsets now. Doing it twice only repeats messages.
 pub(crate) async fn follow_history(
     mqtt: &Mqtt,
@@ -84,10 +84,10 @@ pub(crate) async fn follow_history(
         return Ok(());
     }
     let found = edge.consumer().seek(&CallContext::internal(CALL_TIMEOUT), group, seeks, false).await?;
-    command.cuts.extend(
+    command.truncations.extend(
         ids.into_iter().zip(found).filter_map(|(id, found)| Some((id, found.ok()?.history_end()?.get()))),
     );
-    if !command.cuts.is_empty() {
+    if !command.truncations.is_empty() {
         if propose(&mqtt.kernel, Typed::SettleStreams(command)).await? == BindOutcome::Full {
             tracing::error!(
                 target: LOG_TARGET, %group,

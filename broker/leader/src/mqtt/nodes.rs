@@ -217,7 +217,7 @@ pub(super) async fn watch(mqtt: &Mqtt, request: &Watch) -> Result<Reply, Ended> 
             break;
         }
     }
-    // A leader that is cut off must not assure its own node that all is well.
+    // A leader that is partitioned must not assure its own node that all is well.
     if watched == Watched::default() && !mqtt.kernel.state.device_epochs(owner, 1).is_empty() {
         barrier(&mqtt.kernel).await?;
     }

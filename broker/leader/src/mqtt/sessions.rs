@@ -154,7 +154,7 @@ fn connecting(
     }
     Ok(Connecting {
         client_id: context.client_id.clone(),
-        user: context.asker.as_ref().map(|asker| asker.user.to_string()).unwrap_or_default(),
+        user: context.asker.as_ref().map(|principal| principal.user.to_string()).unwrap_or_default(),
         address: context.peer.map(|peer| peer.to_string()).unwrap_or_default(),
         owner: wire::read_owner(request.owner),
         number: request.number,

@@ -51,7 +51,7 @@ struct Selection<'a> {
     bytes: u64,
     messages: u64,
     /// The queue has more, and a limit of the request excludes it.
-    is_cut: bool,
+    is_truncated: bool,
     is_throttled: bool,
     grant: Option<Grant<'a>>,
 }
@@ -86,8 +86,8 @@ pub(super) async fn fetch(
             selected = fetching.select(None);
         }
         let bytes: u64 = selected.iter().flatten().map(|of| of.bytes).sum();
-        let is_cut = selected.iter().flatten().any(|of| of.is_cut);
-        if has_failed(&selected) || is_cut || bytes >= u64::from(request.bytes_min) || poll.is_over() {
+        let is_truncated = selected.iter().flatten().any(|of| of.is_truncated);
+        if has_failed(&selected) || is_truncated || bytes >= u64::from(request.bytes_min) || poll.is_over() {
             break;
         }
         if poll.wakeup.is_none() {
@@ -213,7 +213,7 @@ impl<'a> Fetching<'a> {
                     // A batch that begins before its span would repeat offsets of the response.
                     let overlaps = span.position() > 0 && !selection.spans.is_empty();
                     if (!fits && total + selection.bytes > 0) || overlaps {
-                        selection.is_cut = true;
+                        selection.is_truncated = true;
                         return;
                     }
                     selection.spans.push(span);
@@ -223,7 +223,7 @@ impl<'a> Fetching<'a> {
             }
             (at, examined, step) = (next, examined + step, (step * 4).min(1_024));
         }
-        selection.is_cut = at < end;
+        selection.is_truncated = at < end;
         if selection.spans.is_empty() {
             (selection.gap, selection.bytes) = (Some(at - 1), HEADER_BYTES as u64);
         }

@@ -1,7 +1,7 @@
 //! Moves the retained messages out of the oldest segments where those are mostly expired, so that
 //! [the size limit](super::size_limit) deletes expired bytes first.
 //!
-//! | A message below the cut | Result |
+//! | A message below the trim point | Result |
 //! |---|---|
 //! | any, from feature level 5 on | its queue is sealed, whatever its retention. The other rows describe level 4 |
 //! | of an ordinary topic | its queue is sealed |
@@ -49,7 +49,7 @@ pub(super) struct Evacuation {
     sealed_bytes: u64,
     letters: Vec<LetterQueue>,
     copied_bytes: u64,
-    /// The topics with messages below the cut that cannot move, in ascending order.
+    /// The topics with messages below the trim point that cannot move, in ascending order.
     pub(super) fixed: Vec<TopicId>,
 }
 
@@ -69,22 +69,27 @@ struct OpenLetter {
     bytes: u64,
 }
 
-/// Plans the evacuation if enough has expired of the log up to some horizon: `gap` beyond the cut, twice as far, and so
+/// Plans the evacuation if enough has expired of the log up to some horizon: `gap` beyond the trim point, twice as far, and so
 /// on to its end. Enough is half, or `expired_min`. `None` otherwise, or if the disk has no room for the copies. Blocks.
-pub(super) fn plan(kernel: &Kernel, cut: PhysicalOffset, gap: u64, expired_min: u64) -> Option<Evacuation> {
+pub(super) fn plan(
+    kernel: &Kernel,
+    trim_point: PhysicalOffset,
+    gap: u64,
+    expired_min: u64,
+) -> Option<Evacuation> {
     let end = kernel.state.log_end().get();
     let horizons = successors(Some(gap.max(1)), |reach| reach.checked_mul(2))
-        .map(|reach| cut.get().saturating_add(reach))
+        .map(|reach| trim_point.get().saturating_add(reach))
         .take_while(|horizon| *horizon < end);
     let mut plans = horizons
         .chain([end])
-        .filter_map(|horizon| plan_up_to(kernel, cut, PhysicalOffset(horizon), gap, expired_min));
+        .filter_map(|horizon| plan_up_to(kernel, trim_point, PhysicalOffset(horizon), gap, expired_min));
     plans.next().filter(|plan| has_room(kernel, plan))
 }
 
 fn plan_up_to(
     kernel: &Kernel,
-    cut: PhysicalOffset,
+    trim_point: PhysicalOffset,
     horizon: PhysicalOffset,
     gap: u64,
     expired_min: u64,
@@ -93,12 +98,14 @@ fn plan_up_to(
     let released = state.retention_view().released_below.get();
     let length = horizon.get().saturating_sub(released);
     let live_max = (length / 2).max(length.saturating_sub(expired_min));
-    // Copies push the cut ahead. While something else pins the log, it would reach them again and again.
-    let letters_cut = cut.min(PhysicalOffset(released.saturating_add(kernel.group.segment_bytes() + gap)));
-    let cut = |mobility| if matches!(mobility, Mobility::DeadLetters(_)) { letters_cut } else { cut };
+    // Copies push the trim point ahead. While something else pins the log, it would reach them again and again.
+    let letters_trim_point =
+        trim_point.min(PhysicalOffset(released.saturating_add(kernel.group.segment_bytes() + gap)));
+    let trim_point =
+        |mobility| if matches!(mobility, Mobility::DeadLetters(_)) { letters_trim_point } else { trim_point };
     let (mut plan, mut ends) = (Evacuation::default(), Vec::new());
     let mut live = 0;
-    for occupant in state.occupants(cut, horizon, live_max)? {
+    for occupant in state.occupants(trim_point, horizon, live_max)? {
         let Occupant { topic, queue, mobility, below_boundary, .. } = occupant;
         live += occupant.bytes;
         let mut unread = occupant.logged.clone();

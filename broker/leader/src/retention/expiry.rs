@@ -47,14 +47,14 @@ const CARRY_LOOK_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// An opened batch that nobody reads leaves the cache after this time, or up to twice as long.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-/// The log is kept for the archive only while this many more segments of messages fit.
+/// The log is pinned for the archive only while this many more segments of messages fit.
 const HOLD_ROOM_SEGMENTS: u64 = 4;
 /// Between two carrying entries.
 const CARRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// What the last retention pass of this leader found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct LastLook {
+pub struct RetentionPass {
     pub pins: LogPins,
     pub holder: Option<Pinned>,
 }
@@ -178,7 +178,7 @@ async fn carry_and_release(retainer: &Arc<Retainer>, log_bytes_max: Option<u64>)
     let carries = !plan.records.is_empty();
     carry(&retainer.kernel, plan).await?;
     let pins = if carries { read_blocking(&retainer.kernel, BrokerState::log_pins).await? } else { pins };
-    *retainer.last_pass.lock() = LastLook { pins, holder: pins.holder() };
+    *retainer.last_pass.lock() = RetentionPass { pins, holder: pins.holder() };
     // To the byte only where that deletes something: each such entry makes the log longer, too.
     let wants_all = (!retainer.kernel.has_room_for_messages()
         && retainer.kernel.group.has_finished_segments())
@@ -257,7 +257,7 @@ impl Retainer {
         *self.unarchived_from.lock() = offset;
     }
 
-    pub(crate) fn last_look(&self) -> LastLook {
+    pub(crate) fn last_retention_pass(&self) -> RetentionPass {
         *self.last_pass.lock()
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use ledgermq_common::PhysicalOffset;
 use parking_lot::Mutex;
 
-use self::expiry::LastLook;
+use self::expiry::RetentionPass;
 use crate::consumers::Consumers;
 use crate::kernel::Kernel;
 
@@ -20,7 +20,7 @@ pub(crate) struct Retainer {
     kernel: Arc<Kernel>,
     consumers: Arc<Consumers>,
     /// What the last retention pass found; stale on a replica that no longer leads.
-    last_pass: Mutex<LastLook>,
+    last_pass: Mutex<RetentionPass>,
     unarchived_from: Mutex<Option<PhysicalOffset>>,
 }
 

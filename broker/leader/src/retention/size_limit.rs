@@ -2,10 +2,10 @@
 //!
 //! | The start of the log | Its oldest messages | Kept files get what is left by |
 //! |---|---|---|
-//! | has many expired bytes | are [evacuated](super::evacuation); only those that cannot move expire | the log after the cut |
+//! | has many expired bytes | are [evacuated](super::evacuation); only those that cannot move expire | the log after the trim point |
 //! | otherwise | expire, with all older ones | the whole log |
 //!
-//! Segments count whole, including the active one and the preallocated next one. A replica can cut its log only at
+//! Segments count whole, including the active one and the preallocated next one. A replica can trim its log only at
 //! one of its own snapshots, which are at most a [`GAPS`]th of the limit apart. Messages therefore expire that far
 //! beyond the first segment that may stay, and every replica finds a snapshot in between. Kept files count too.
 //!
@@ -40,7 +40,7 @@ const RETAINED_PART_MIN: u64 = 4;
 const POSTPONEMENT_MAX: Duration = Duration::from_secs(60);
 
 /// Removing a snapshot joins two gaps, so a limit needs twice [`GAPS`] of them.
-pub fn snapshots_kept_max(limit: u64) -> usize {
+pub fn retained_snapshots_max(limit: u64) -> usize {
     if limit == 0 { Retention::default().snapshots_kept_max } else { 2 * GAPS as usize }
 }
 
@@ -54,9 +54,9 @@ pub(super) struct SizePlan {
     pub(super) log_bytes_max: Option<u64>,
 }
 
-/// A place at which the log is to be cut.
+/// A place at which the log is to be trimmed.
 #[derive(Clone, Copy)]
-struct Cut {
+struct TrimPoint {
     /// The first segment that may stay.
     start: u64,
     /// Nothing below may be needed.
@@ -98,18 +98,19 @@ fn plan_blocking(kernel: &Kernel, snapshot_bytes: u64) -> SizePlan {
     let (released, end) = (state.retention_view().released_below.get(), state.log_end().get());
     let (permanent_bytes, kept_bytes) = (state.permanent_bytes(), state.expiring_kept_bytes());
     let other_bytes = permanent_bytes + snapshot_bytes;
-    let cut = |kept_bytes| on_full_disk(kernel, bounds(end, limit, other_bytes + kept_bytes, segment_bytes));
+    let trim_point =
+        |kept_bytes| on_full_disk(kernel, bounds(end, limit, other_bytes + kept_bytes, segment_bytes));
     let segments_from = |start: u64| (end / segment_bytes + 2).saturating_sub(start / segment_bytes);
-    let expiry_below = |cut: Cut| match cut.cleared > released {
+    let expiry_below = |point: TrimPoint| match point.cleared > released {
         true => {
-            let (pauses, log_bytes) = (kernel.pauses(), end.saturating_sub(cut.cleared));
+            let (pauses, log_bytes) = (kernel.pauses(), end.saturating_sub(point.cleared));
             state.expiry_plan_by(&|age_ms| pauses.cutoff(age_ms), settings.retention_ms, Some(log_bytes))
         }
         false => Vec::new(),
     };
-    let deleting = cut(0);
+    let deleting = trim_point(0);
     let moving = on_full_disk(kernel, evacuation_bounds(end, limit, other_bytes + kept_bytes, segment_bytes));
-    // Without a cut, the plan only tells whether the log may displace kept files.
+    // Without a trim point, the plan only tells whether the log may displace kept files.
     let is_pressed =
         (other_bytes + kept_bytes).saturating_add(segments_from(released) * segment_bytes) > limit;
     let can_move = (moving.cleared > released || is_pressed) && state.feature_level() >= features::KEPT_FILES;
@@ -122,18 +123,18 @@ fn plan_blocking(kernel: &Kernel, snapshot_bytes: u64) -> SizePlan {
     };
     let plan = || evacuation::plan(kernel, PhysicalOffset(moving.cleared.max(released)), gap, expired_min);
     let evacuation = can_move.then(plan).flatten();
-    // A cut trails the end of the log, so it can leave one segment more than a log without pins has.
-    let segments_after = |cut: Cut| segments_from(cut.start.max(released)).saturating_sub(1).max(2);
+    // A trim point trails the end of the log, so it can leave one segment more than a log without pins has.
+    let segments_after = |point: TrimPoint| segments_from(point.start.max(released)).saturating_sub(1).max(2);
     let (mut expiry, cleared, segments) = match &evacuation {
         None => (expiry_below(deleting), deleting.cleared, segments_from(released)),
         Some(evacuation) if evacuation.fixed.is_empty() => {
             (Vec::new(), moving.cleared, segments_after(moving))
         }
         Some(evacuation) => {
-            let cut = cut(kept_bytes);
-            let mut expiry = expiry_below(cut);
+            let point = trim_point(kept_bytes);
+            let mut expiry = expiry_below(point);
             expiry.retain(|plan| evacuation.fixed.binary_search(&plan.topic).is_ok());
-            (expiry, moving.cleared, segments_after(cut))
+            (expiry, moving.cleared, segments_after(point))
         }
     };
     // Kept messages that can expire are older than those in the log, so they get the space that everything else leaves.
@@ -146,16 +147,16 @@ fn plan_blocking(kernel: &Kernel, snapshot_bytes: u64) -> SizePlan {
     SizePlan { compaction, evacuation: evacuation.unwrap_or_default(), expiry, log_bytes_max }
 }
 
-/// Extends a cut to the leader's next snapshot if the disk is full.
-fn on_full_disk(kernel: &Kernel, (start, mut cleared): (u64, u64)) -> Cut {
+/// Extends a trim point to the leader's next snapshot if the disk is full.
+fn on_full_disk(kernel: &Kernel, (start, mut cleared): (u64, u64)) -> TrimPoint {
     if !kernel.has_room_for_messages()
-        && let Some(cut) = kernel.group.next_cut(PhysicalOffset(start))
-        && cut > kernel.state.retention_view().released_below
-        && let Some(reaching) = kernel.state.expiry_reaching(cut)
+        && let Some(point) = kernel.group.next_cut(PhysicalOffset(start))
+        && point > kernel.state.retention_view().released_below
+        && let Some(reaching) = kernel.state.expiry_reaching(point)
     {
         cleared = cleared.max(reaching.get());
     }
-    Cut { start, cleared }
+    TrimPoint { start, cleared }
 }
 
 /// The bytes of the snapshots, while they count against the limit.

@@ -7,7 +7,7 @@
 //! | Bound | Value | Beyond it |
 //! |---|---|---|
 //! | topics and subscriptions that are counted in an interval | 65,536 | the others count only in the totals |
-//! | rates of a kept sample | 2,048 | the smallest are omitted |
+//! | rates of a past sample | 2,048 | the smallest are omitted |
 //! | lags of a sample | 8,192, and 512 of partition groups | the smallest are omitted |
 //! | time spent on reading lags | 2 % | samples repeat the previous lags |
 
@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::Instant;
 
-pub(crate) const KEPT_MS: u64 = 15 * 60 * 1000;
+pub(crate) const HISTORY_MS: u64 = 15 * 60 * 1000;
 const COUNTED_MAX: usize = 65_536;
 const FLOWS_MAX: usize = 2_048;
 const SCAN_TIME_SHARE: u32 = 50;
@@ -42,7 +42,7 @@ const GROWTH_WINDOW_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub struct History {
     counted: Mutex<Counted>,
-    kept: Mutex<Kept>,
+    window: Mutex<Window>,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ struct Count {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Window {
     samples: BTreeMap<u64, Arc<Sample>>,
     /// The newest sample; on the leader, with all counted flows.
     current: Arc<Sample>,
@@ -111,24 +111,24 @@ impl History {
     }
 
     pub fn newest_ms(&self) -> u64 {
-        self.kept.lock().samples.last_key_value().map_or(0, |(at_ms, _)| *at_ms)
+        self.window.lock().samples.last_key_value().map_or(0, |(at_ms, _)| *at_ms)
     }
 
     /// Drops the samples that a wrong clock has put into the future.
     pub(crate) fn forget_after(&self, now: UnixMillis) {
-        self.kept.lock().samples.retain(|at_ms, _| *at_ms <= now.get());
+        self.window.lock().samples.retain(|at_ms, _| *at_ms <= now.get());
     }
 
     /// Keeps a sample of the leader.
     pub fn copy(&self, sample: Sample) {
-        let (sample, mut kept) = (Arc::new(sample), self.kept.lock());
-        kept.scanned = None;
-        kept.push(Arc::clone(&sample), sample);
+        let (sample, mut window) = (Arc::new(sample), self.window.lock());
+        window.scanned = None;
+        window.push(Arc::clone(&sample), sample);
     }
 
     /// The sample that rates are read from; empty if there is no recent one.
     pub(crate) fn current(&self, now: UnixMillis) -> Arc<Sample> {
-        let current = Arc::clone(&self.kept.lock().current);
+        let current = Arc::clone(&self.window.lock().current);
         if now.get() <= current.at_ms + 3 * HISTORY_STEP_MS { current } else { Arc::default() }
     }
 
@@ -150,7 +150,7 @@ impl History {
         let newest_ms = self.newest_ms();
         let before = |windows: u64| {
             let at_ms = newest_ms.checked_sub(windows * GROWTH_WINDOW_MS)?;
-            self.kept.lock().samples.range(..=at_ms).next_back().map(|(_, sample)| Arc::clone(sample))
+            self.window.lock().samples.range(..=at_ms).next_back().map(|(_, sample)| Arc::clone(sample))
         };
         Some([before(2)?, before(1)?, before(0)?])
     }
@@ -169,7 +169,7 @@ impl History {
     }
 
     pub(crate) fn since(&self, from_ms: u64) -> Vec<Arc<Sample>> {
-        self.kept.lock().samples.range(from_ms..).map(|(_, sample)| Arc::clone(sample)).collect()
+        self.window.lock().samples.range(from_ms..).map(|(_, sample)| Arc::clone(sample)).collect()
     }
 
     /// The rates of the interval, without a time and without lags.
@@ -205,8 +205,8 @@ impl History {
     ) {
         let mut sample = Sample { at_ms, partition_lags, ..self.end_interval() };
         let (previous, scanned) = {
-            let kept = self.kept.lock();
-            (Arc::clone(&kept.current), kept.scanned)
+            let window = self.window.lock();
+            (Arc::clone(&window.current), window.scanned)
         };
         let (applied, began) = (state.last_command(), Instant::now());
         if scanned.is_some_and(|(of, again_at)| of == applied || began < again_at) {
@@ -214,32 +214,32 @@ impl History {
             sample.lags.clone_from(&previous.lags);
         } else {
             add_lags(&mut sample);
-            self.kept.lock().scanned = Some((applied, began + began.elapsed() * SCAN_TIME_SHARE));
+            self.window.lock().scanned = Some((applied, began + began.elapsed() * SCAN_TIME_SHARE));
         }
         self.keep(sample);
     }
 
     fn keep(&self, sample: Sample) {
         let current = Arc::new(sample);
-        let mut kept = Arc::clone(&current);
+        let mut past = Arc::clone(&current);
         if current.flows.len() > FLOWS_MAX {
-            let kept = Arc::make_mut(&mut kept);
-            kept.flows.sort_unstable_by(|a, b| b.messages.total_cmp(&a.messages));
-            kept.flows.truncate(FLOWS_MAX);
-            kept.flows.shrink_to_fit();
-            kept.flows.sort_unstable_by_key(flow_key);
-            kept.flows_truncated = true;
+            let past = Arc::make_mut(&mut past);
+            past.flows.sort_unstable_by(|a, b| b.messages.total_cmp(&a.messages));
+            past.flows.truncate(FLOWS_MAX);
+            past.flows.shrink_to_fit();
+            past.flows.sort_unstable_by_key(flow_key);
+            past.flows_truncated = true;
         }
-        self.kept.lock().push(kept, current);
+        self.window.lock().push(past, current);
     }
 }
 
-impl Kept {
+impl Window {
     /// Also drops the samples of a former leader whose clock was ahead.
     fn push(&mut self, sample: Arc<Sample>, current: Arc<Sample>) {
         let at_ms = sample.at_ms;
         self.samples.insert(at_ms, sample);
-        self.samples.retain(|other, _| *other <= at_ms && at_ms - *other < KEPT_MS);
+        self.samples.retain(|other, _| *other <= at_ms && at_ms - *other < HISTORY_MS);
         self.current = current;
     }
 }
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_kept_sample_has_the_busiest_topics_and_marks_the_points_of_the_others() {
+    async fn a_past_sample_has_the_busiest_topics_and_marks_the_points_of_the_others() {
         let history = History::default();
         history.skip_interval();
         let topics = FLOWS_MAX as u32 + 10;
@@ -324,13 +324,13 @@ mod tests {
         tokio::time::advance(Duration::from_secs(5)).await;
         history.keep(Sample { at_ms: 5_000, ..history.end_interval() });
 
-        let kept = history.since(0).remove(0);
-        assert_eq!(kept.flows.len(), FLOWS_MAX);
-        let busy = point(&kept, Some(TopicId(topics)), None);
+        let past = history.since(0).remove(0);
+        assert_eq!(past.flows.len(), FLOWS_MAX);
+        let busy = point(&past, Some(TopicId(topics)), None);
         let rates = wire::Rates { messages_in: 100.0, bytes_in: 1e4, messages_out: 200.0, bytes_out: 400.0 };
         assert_eq!((busy.rates, busy.partial), (Some(rates), false));
-        assert!(point(&kept, Some(TopicId(1)), None).partial);
-        let of_group = point(&kept, None, Some(ConsumerGroupId(7))).rates;
+        assert!(point(&past, Some(TopicId(1)), None).partial);
+        let of_group = point(&past, None, Some(ConsumerGroupId(7))).rates;
         assert_eq!(of_group, Some(wire::Rates { messages_in: 0.0, bytes_in: 0.0, ..rates }));
         let quiet = |now| rates_in(&history.current(UnixMillis(now)), Some(TopicId(1)), None);
         assert_eq!(quiet(6_000).map(|rates| rates.messages_in), Some(1.0));
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_kept_for_15_minutes_and_only_a_lag_that_keeps_rising_is_growing() {
+    fn samples_stay_for_15_minutes_and_only_a_lag_that_keeps_rising_is_growing() {
         let history = History::default();
         for step in 1..=400 {
             let lag = |topic, messages| SubscriptionLag { topic, consumer_group: 1, messages };

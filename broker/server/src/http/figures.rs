@@ -193,7 +193,7 @@ fn expose_retention(node: &Arc<Node>, out: &mut Exposition) {
     );
     let mut family = out.family(metrics::ledgermq_log_pinned_bytes);
     for hosted in node.hosted_groups().filter(|hosted| hosted.leads()) {
-        let pins = hosted.last_look().pins;
+        let pins = hosted.last_retention_pass().pins;
         let kinds = [
             ("message", pins.message.map(|pin| pin.0)),
             ("late_message", pins.late.map(|pin| pin.0)),

@@ -25,8 +25,8 @@ use super::diverged_logs::DivergedLogs;
 use super::repair::Replica;
 use crate::config::{BrokerConfig, GroupEntry};
 use crate::execution::{
-    Beside, EntryLimits, HostedGroup, Parts, RetentionSettings, Settings, TransactionSettings, WaiterCount,
-    Waiters, WakeLongPolls, snapshots_kept_max,
+    Blocking, EntryLimits, HostedGroup, Parts, RetentionSettings, Settings, TransactionSettings, WaiterCount,
+    Waiters, WakeLongPolls, retained_snapshots_max,
 };
 use crate::metrics::Metrics;
 
@@ -109,7 +109,7 @@ pub async fn open(
             purge_margin_entries: config.storage.purge_margin_entries,
             scrub_interval_s: config.storage.scrub_interval_s,
             frees_promptly: true,
-            snapshots_kept_max: snapshots_kept_max(config.topics.retention_bytes),
+            snapshots_kept_max: retained_snapshots_max(config.topics.retention_bytes),
             ..Retention::default()
         },
         store: StoreConfig {
@@ -148,7 +148,7 @@ pub async fn open(
     Ok(HostedGroup::new(Parts {
         name: name.clone(),
         records: Arc::new(group.clone()),
-        beside: Beside::BlockingThreads,
+        blocking: Blocking::ThreadPool,
         group,
         state,
         waiters,

@@ -6,7 +6,6 @@ pub(crate) mod queries;
 pub(crate) mod quotas;
 mod users;
 
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

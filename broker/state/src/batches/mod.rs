@@ -14,7 +14,6 @@ pub(crate) mod participant;
 pub(crate) mod queries;
 pub(crate) mod sequences;
 
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

@@ -5,8 +5,6 @@
 pub(crate) mod operation_step;
 pub(crate) mod shared_steps;
 
-use std::fmt::Debug;
-
 use bytes::{Buf, Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{FeatureLevel, Newer};

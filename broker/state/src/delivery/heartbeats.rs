@@ -51,7 +51,7 @@ const EXPIRING: UnixMillis = UnixMillis(0);
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
     last: Mutex<LastHeartbeats>,
-    /// Kept by every replica, and through elections.
+    /// Maintained by every replica, and through elections.
     contests: Mutex<HashMap<(ConsumerGroupId, TopicId, u32), Contest>>,
 }
 

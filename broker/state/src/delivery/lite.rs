@@ -5,7 +5,7 @@
 //! | [`LiteClient`]: what a client of a consumer group reads, and what was taken from it | consumer group, client | `readers`: parent, queue → consumer group, client |
 //! | [`GroupAttributes`] | consumer group | |
 //!
-//! | Invariant | Kept by |
+//! | Invariant | Enforced by |
 //! |---|---|
 //! | a group that is exclusive has one reader of a lite topic | [`Delivery::sync_lite`] takes the others' away |
 //! | what was taken away does not come back by a repeated full list | it stays marked until the client leaves it out or adds it anew |

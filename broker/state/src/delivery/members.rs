@@ -3,7 +3,7 @@
 //! Members divide the queues among themselves: each sorts the same list of members and takes its share.
 //! So the list has to be whole and the same for all, also right after an election, and a queue that is consumed
 //! in order has one owner. Both are therefore replicated. That a member or an owner still lives is said every
-//! few seconds and is the leader's memory ([`heard`](crate::delivery::heartbeats)): **only changes are entries.**
+//! few seconds and is the leader's memory ([`heartbeats`](crate::delivery::heartbeats)): **only changes are entries.**
 //!
 //! | Record | Key | Value |
 //! |---|---|---|

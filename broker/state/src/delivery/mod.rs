@@ -33,7 +33,6 @@ pub(crate) mod results;
 mod retries;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Leases of consumer groups that consume in order.
 //!
 //! The promise, per queue and message group: at most one receive holds messages that are not
-//! acknowledged, and what is delivered next is the first of them that is not. It is kept here, in
+//! acknowledged, and what is delivered next is the first of them that is not. It is tracked here, in
 //! apply, whatever a leader proposes:
 //!
 //! - a message is granted only if no lease of its order key is in force, those granted by the same

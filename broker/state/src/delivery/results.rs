@@ -1,7 +1,5 @@
 //! The results of the commands of consumer groups.
 
-use std::fmt::Debug;
-
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset, ResetMark};
 

@@ -13,7 +13,7 @@
 //! Invariants:
 //! - One failure counts once. It is known in the message-id window by the record that the consumer had and by the
 //!   last reset of the queue it came from. The id of the message is no part of it: that is the same at each attempt.
-//! - The bytes of a message are kept while anything waits that refers to it. So the log is never released beyond
+//! - The bytes of a message are pinned while anything waits that refers to it. So the log is never released beyond
 //!   such a message, also if the leader worked out how far before the reference was made. Such a timer lies behind
 //!   its message, and is carried only together with a copy of it (`CarryRetry`).
 //! - A message in the retry topic of a group that has leases again becomes a delivery in its own queue, with its

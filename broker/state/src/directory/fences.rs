@@ -7,7 +7,7 @@
 //! | `TopicStamp` | `Y` 7, topic u32 | epoch u64, the ids of the topic's broker groups |
 //!
 //! Invariant: the steps on one subject take effect in their order, whoever sends them and however late. A fence is
-//! kept until the floor passes it, so a deleted topic leaves nothing behind.
+//! stored until the floor passes it, so a deleted topic leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

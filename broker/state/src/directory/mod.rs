@@ -7,7 +7,6 @@ mod fences;
 pub(crate) mod operations;
 pub(crate) mod topic_views;
 
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

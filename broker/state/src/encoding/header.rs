@@ -18,8 +18,6 @@
 //!
 //! Persisted numbers (version, kinds, enum values) never change their meaning.
 
-use std::fmt::Debug;
-
 use bytes::{BufMut, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{FeatureLevel, Newer, features};

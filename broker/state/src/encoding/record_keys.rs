@@ -7,8 +7,6 @@
 //! `tests/stored/records.txt`. It is persisted, so it must not exist below the
 //! [feature level](ledgermq_common::features) that brings it.
 
-use std::fmt::Debug;
-
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 

@@ -16,7 +16,6 @@ pub(crate) mod partition_groups;
 pub(crate) mod transaction_queries;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

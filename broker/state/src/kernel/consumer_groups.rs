@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | `AutoCreated` | `m` 6, consumer group u32 | none: the record exists if a client created the group |
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;

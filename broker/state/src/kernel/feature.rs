@@ -1,6 +1,5 @@
 //! The events at which features meet. `machine::lifecycle` calls every feature for each of them.
 
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

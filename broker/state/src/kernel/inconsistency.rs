@@ -1,7 +1,5 @@
 //! The result of checking a state.
 
-use std::fmt::Debug;
-
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{part} {id} is incomplete")]
 pub(crate) struct Inconsistency {

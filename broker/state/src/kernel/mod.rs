@@ -33,7 +33,6 @@ pub(crate) mod window;
 pub(crate) mod window_files;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use ledgermq_common::{LogIndex, PhysicalOffset, Term};

@@ -152,7 +152,7 @@ impl<S: HasKernel> State<S> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RetentionView {
     pub released_below: PhysicalOffset,
-    /// About when the oldest byte that is kept was stored.
+    /// About when the oldest retained byte was stored.
     pub oldest_at: Option<UnixMillis>,
     pub expired_messages: u64,
     pub carried_records: u64,

@@ -86,5 +86,5 @@ pub enum Refusal {
     TooManyQuotas,
 }
 
-/// Ended generations of one topic that are kept: each has an end for every queue.
+/// Ended generations of one topic that are remembered: each has an end for every queue.
 pub const GENERATIONS_MAX: usize = 64;

@@ -1,7 +1,6 @@
 //! How long each topic retains its messages.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use super::Kernel;
 use super::chunked_map::ChunkedMap;

@@ -1,6 +1,5 @@
 //! Topics, and the offsets that their queues hold.
 
-use std::fmt::Debug;
 use std::ops::Range;
 
 use bytes::BytesMut;

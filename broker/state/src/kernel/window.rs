@@ -9,7 +9,7 @@
 //! The topic number is part of the key, so a topic deleted and made again starts afresh, and texts
 //! that are ids in two topics do not meet.
 //!
-//! Ids are kept as 128-bit hashes: at four million ids the chance that two collide is below 2⁻⁸³. The content
+//! Ids are stored as 128-bit hashes: at four million ids the chance that two collide is below 2⁻⁸³. The content
 //! changes only the upper half, so one look into the table finds all messages with an id. A producer that reuses
 //! one message object gives millions of messages the same id, and each would lengthen every later probe. The table
 //! therefore holds only a few entries with one id, and the rest are in an ordered set.

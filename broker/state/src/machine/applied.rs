@@ -1,6 +1,5 @@
 //! The applied state: the kernel and the list of features, behind one lock.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use ledgermq_common::{LogIndex, PhysicalOffset};

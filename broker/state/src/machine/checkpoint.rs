@@ -350,7 +350,7 @@ impl CheckpointFiles {
         compact(runs, &delta.tails, |sealed| write(sealed).map(Some))?;
         let mut may_rewrite = true;
         for (number, run) in std::mem::take(runs) {
-            let live = run.kept_len(&keep);
+            let live = run.live_len(&keep);
             if live > 0 && live < run.len() / 2 && std::mem::take(&mut may_rewrite) {
                 runs.push(write(&SealedParts { runs: vec![run], tails: Vec::new() })?);
             } else if live > 0 {

@@ -2,7 +2,6 @@
 //!
 //! A value is a version u8 (1), and then the [`Record`]'s value.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};

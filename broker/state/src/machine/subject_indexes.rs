@@ -24,8 +24,8 @@ impl BrokerState {
     /// Deletes the subject indexes of all other queues. Blocks.
     pub fn retain_subject_indexes(&self, queues: &[(TopicId, u32)]) -> io::Result<()> {
         let Some(all) = self.subjects_directory() else { return Ok(()) };
-        let kept = BTreeSet::from_iter(queues.iter().map(|queue| directory_of(&all, *queue)));
-        files_in(&all)?.iter().filter(|path| !kept.contains(*path)).try_for_each(|path| delete(path))
+        let in_use = BTreeSet::from_iter(queues.iter().map(|queue| directory_of(&all, *queue)));
+        files_in(&all)?.iter().filter(|path| !in_use.contains(*path)).try_for_each(|path| delete(path))
     }
 
     fn subjects_directory(&self) -> Option<PathBuf> {

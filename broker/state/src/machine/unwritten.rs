@@ -1,7 +1,6 @@
 //! What no checkpoint has yet, and how a checkpoint takes it from the state.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 
 use ledgermq_common::features::SNAPSHOTS_NAME_FILES;
 

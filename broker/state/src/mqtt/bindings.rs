@@ -135,7 +135,7 @@ impl Mqtt {
         for closed in after.closed.iter_mut().filter(|closed| closed.end == ClosedStream::END_UNKNOWN) {
             closed.end = command.ends.get(&closed.stream.id).copied().unwrap_or(closed.end);
         }
-        for (&id, &at) in &command.cuts {
+        for (&id, &at) in &command.truncations {
             split_stream(&mut after, id, at, self.counters.last_share);
         }
         if after == *self.bindings { BindOutcome::Changed(false) } else { self.set_bindings(kernel, after) }

@@ -166,7 +166,7 @@ pub struct SettleStreams {
     pub ends: Offsets,
     pub finished: Vec<ClosedStream>,
     /// The streams of a recovered broker group, with the offsets from which their queues have other messages now.
-    pub cuts: Offsets,
+    pub truncations: Offsets,
 }
 
 /// Replaces the times for which topics without a retention of their own keep messages for persistent sessions.
@@ -266,7 +266,7 @@ encoded_fields!(ExpireDevices { max });
 encoded_fields!(DeleteRetained { subject });
 encoded_fields!(BindTopic { topic, home, parts, is_refresh });
 encoded_fields!(UnbindTopic { topic });
-encoded_fields!(SettleStreams { ends, finished, cuts });
+encoded_fields!(SettleStreams { ends, finished, truncations });
 encoded_fields!(KeepForSessions { seconds });
 encoded_fields!(LimitSessions { bytes });
 encoded_fields!(OpenShare { consumer_group, number, topics });

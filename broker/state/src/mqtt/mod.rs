@@ -30,7 +30,6 @@ pub(crate) mod sessions;
 pub(crate) mod shares;
 mod subscriptions;
 
-use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 

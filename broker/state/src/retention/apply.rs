@@ -1,7 +1,5 @@
 //! What the commands of retention do. [`references`](crate::kernel::references) has their invariants.
 
-use std::fmt::Debug;
-
 use ledgermq_common::{PhysicalOffset, features};
 
 use super::commands::{CarriedRecord, CarryRecords, ExpireMessages, ReleaseLog};

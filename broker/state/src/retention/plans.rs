@@ -64,7 +64,7 @@ pub struct CarryPlan {
 }
 
 impl LogPins {
-    /// What the log is kept for beside what can be carried.
+    /// What pins the log, apart from what can be carried.
     pub fn without_owed(&self) -> PhysicalOffset {
         let fixed = [self.message.map(|pin| pin.0), self.late.map(|pin| pin.0)];
         floor(fixed.into_iter().flatten().fold(self.end, PhysicalOffset::min))
@@ -182,7 +182,7 @@ impl<S: HasRetention> State<S> {
         )))
     }
 
-    /// What the log is kept for. Reads the first entry of every queue and every pending timer.
+    /// What pins the log. Reads the first entry of every queue and every pending timer.
     pub fn log_pins(&self) -> LogPins {
         // What is referred to when this ends was referred to, or was the end of the log, now.
         let end = self.log_end();

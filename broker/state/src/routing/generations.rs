@@ -9,7 +9,7 @@
 //! | hold | one consumer group may receive what lies behind the ends, except for the listed message groups |
 //! | drain | one consumer group may receive what lies behind the ends of one generation |
 //!
-//! Invariants, kept here whatever a driver proposes:
+//! Invariants, enforced here whatever a driver proposes:
 //! - a message is stored under the generation it was placed by, or not at all; one that is in the
 //!   message-id window gets its first answer under any generation;
 //! - the ends of a generation never change, and those of a later one are not before them;

@@ -8,7 +8,6 @@ pub(crate) mod queries;
 pub(crate) mod removal;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

@@ -10,7 +10,6 @@ mod seals;
 pub(crate) mod search;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 

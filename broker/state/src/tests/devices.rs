@@ -473,7 +473,7 @@ fn a_cursor_from_the_lost_entries_of_another_broker_group_skips_no_new_message()
         sessions: vec![SessionReport { epoch, sequence: 1, progress }],
     }));
     home.propose(Command::SettleStreams(SettleStreams {
-        cuts: [(2, 40)].into(),
+        truncations: [(2, 40)].into(),
         ..SettleStreams::default()
     }));
     assert_eq!(home.propose(Command::BindTopic(bind)), Answer::Bound(BindOutcome::Changed(false)));

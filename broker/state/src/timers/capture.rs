@@ -1,7 +1,6 @@
 //! The timers at one moment, for readers that do not hold the state's lock.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::Timers;

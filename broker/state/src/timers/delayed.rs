@@ -4,8 +4,6 @@
 //! it the next offset of its queue; the index entry points at the bytes that are there already. A
 //! message whose time has come when it is applied is visible at once.
 
-use std::fmt::Debug;
-
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 

@@ -8,7 +8,6 @@ pub(crate) mod queue;
 mod retries;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;

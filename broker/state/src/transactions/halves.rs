@@ -195,8 +195,8 @@ impl Transactions {
     }
 
     pub(crate) fn drop_checked_commits_below(&mut self, kernel: &mut Kernel, released: PhysicalOffset) {
-        let kept = self.checked_commits.split_off(&released);
-        let dropped = std::mem::replace(&mut self.checked_commits, kept);
+        let remaining = self.checked_commits.split_off(&released);
+        let dropped = std::mem::replace(&mut self.checked_commits, remaining);
         kernel.dirty.extend(dropped.into_keys().map(RecordKey::CheckedCommit));
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use ledgermq_broker::execution::agreement::Agreement;
-use ledgermq_broker::execution::{Beside, Executor, HostedGroup, Parts, Settings, Waiters, WakeLongPolls};
+use ledgermq_broker::execution::{Blocking, Executor, HostedGroup, Parts, Settings, Waiters, WakeLongPolls};
 use ledgermq_common::clock::Clock;
 use ledgermq_common::{GroupId, NodeId};
 use ledgermq_edge::Edge;
@@ -145,7 +145,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             waiters,
             clock: Arc::clone(&clock),
             agreement: agreement.clone(),
-            beside: Beside::InPlace,
+            blocking: Blocking::InPlace,
             settings: Settings { auto_create_topics: false, log_room_min_bytes: 0, ..settings },
             metrics: Arc::default(),
             quotas: Arc::default(),

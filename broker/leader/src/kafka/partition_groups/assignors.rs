@@ -40,8 +40,8 @@ pub(super) fn uniform(topics: &Topics, before: &[&Target]) -> Vec<Target> {
     for (&topic, of) in topics {
         let mut free = BTreeSet::from_iter(0..of.partitions);
         for &member in &of.subscribers {
-            let kept = before[member].range((topic, 0)..=(topic, u32::MAX));
-            targets[member].extend(kept.filter(|(_, partition)| free.remove(partition)));
+            let previous = before[member].range((topic, 0)..=(topic, u32::MAX));
+            targets[member].extend(previous.filter(|(_, partition)| free.remove(partition)));
         }
         unowned.push((topic, of, free));
     }
@@ -58,9 +58,9 @@ pub(super) fn uniform(topics: &Topics, before: &[&Target]) -> Vec<Target> {
     // At first, members give only what exceeds an even share, so that none has to take partitions back.
     let (total, members) = (targets.iter().map(Target::len).sum::<usize>(), targets.len().max(1));
     let shares = [total.div_ceil(members), total / members];
-    for kept in shares.into_iter().chain([0; PASSES_MAX]) {
-        let moved: usize = topics.iter().map(|(topic, of)| balance(&mut targets, *topic, of, kept)).sum();
-        if moved == 0 && kept == 0 {
+    for share in shares.into_iter().chain([0; PASSES_MAX]) {
+        let moved: usize = topics.iter().map(|(topic, of)| balance(&mut targets, *topic, of, share)).sum();
+        if moved == 0 && share == 0 {
             break;
         }
     }
@@ -72,13 +72,13 @@ fn by_load<'m>(targets: &[Target], members: impl Iterator<Item = &'m usize>) -> 
 }
 
 /// Moves partitions of one topic from its busiest owner to its least busy subscriber, while that owner has more
-/// than `kept`. Returns their number.
-fn balance(targets: &mut [Target], topic: CatalogId, of: &SubscribedTopic, kept: usize) -> usize {
+/// than `share`. Returns their number.
+fn balance(targets: &mut [Target], topic: CatalogId, of: &SubscribedTopic, share: usize) -> usize {
     let last_of = |target: &Target| target.range((topic, 0)..=(topic, u32::MAX)).next_back().copied();
     let mut takers = by_load(targets, of.subscribers.iter());
     let (mut givers, mut moved) = (takers.clone(), 0);
     while let (Some((most, giver)), Some(&(least, taker))) = (givers.pop_last(), takers.first())
-        && most > kept.max(least + 1)
+        && most > share.max(least + 1)
     {
         let Some(partition) = last_of(&targets[giver]) else { continue };
         targets[giver].remove(&partition);

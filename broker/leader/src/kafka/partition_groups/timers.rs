@@ -36,7 +36,7 @@ const IDLE_TICK: Duration = Duration::from_secs(2);
 const STALL: Duration = Duration::from_secs(5);
 const LAG_INTERVAL: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
-/// A group without members and offsets is kept this long.
+/// A group without members and offsets expires after this time.
 const UNUSED_GROUP_MS: u64 = 600_000;
 const EXPIRED_PER_ENTRY_MAX: usize = 1_024;
 

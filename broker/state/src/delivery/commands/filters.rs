@@ -1,7 +1,7 @@
 //! The filters that live members of a consumer group have for one topic, while they differ.
 //!
 //! `SetFilters`: consumer group u32, topic u32, list of filters (text each). With fewer than two the
-//! group is in agreement, and nothing is kept.
+//! group is in agreement, and nothing is stored.
 //!
 //! A filter is text as the executor writes it; the state compares and keeps it, and understands none.
 

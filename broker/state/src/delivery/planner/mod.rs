@@ -211,9 +211,10 @@ impl LeasePlan {
         // Redeliveries are planned in the order they are reserved.
         let freed_ended =
             self.reservation.reserved.ended.split_off(self.reservation.reserved.ended.len() - ended);
-        let kept: Vec<_> = self.parts.iter().map(|part| (part.queue.get(), part.from, part.to)).collect();
-        self.reservation.lane().lock().shrink(&freed_ended, &kept);
-        self.reservation.reserved.unseen = kept.into_iter().filter(|(_, from, to)| from < to).collect();
+        let remaining: Vec<_> =
+            self.parts.iter().map(|part| (part.queue.get(), part.from, part.to)).collect();
+        self.reservation.lane().lock().shrink(&freed_ended, &remaining);
+        self.reservation.reserved.unseen = remaining.into_iter().filter(|(_, from, to)| from < to).collect();
         self.reservation.wake_waiters();
     }
 

@@ -175,7 +175,7 @@ impl RunFile for Run {
 
 impl Run {
     /// Entries that `keep` accepts, at or above the offset it names.
-    pub(crate) fn kept_len(&self, keep: &dyn Fn(QueueKey) -> Option<u64>) -> usize {
+    pub(crate) fn live_len(&self, keep: &dyn Fn(QueueKey) -> Option<u64>) -> usize {
         self.extents().filter_map(|(key, extent)| Some(extent.len() - extent.count_below(keep(key)?))).sum()
     }
 
@@ -264,8 +264,8 @@ mod tests {
         // Of queue 2 what is at or above the minimum of 7; of queue 0 all five, which begin above it.
         assert_eq!(run.len(), 18 + 5);
         assert_eq!(run.extent(key(1, 2)), Some((7, 18)));
-        assert_eq!(old.kept_len(&|_| Some(15)), 5);
-        assert_eq!(old.kept_len(&|_| Some(99)), 0);
+        assert_eq!(old.live_len(&|_| Some(15)), 5);
+        assert_eq!(old.live_len(&|_| Some(99)), 0);
         let entries: Vec<_> = spans(&run, key(1, 2), 18, 22).into_iter().flat_map(Span::entries).collect();
         assert_eq!(entries, Vec::from_iter((18..22).map(|offset| (offset, entry(offset)))));
         assert_eq!(run.extent(key(1, 0)), Some((20, 5)));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_found() {
+    fn every_flipped_bit_and_every_truncation_is_found() {
         let mut tail = Tail::default();
         tail.push(key(1, 0), 7, entry(1));
         tail.push_span(key(1, 1), batch(7, 2, 1));

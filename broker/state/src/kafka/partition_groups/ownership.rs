@@ -59,12 +59,13 @@ impl Group {
         let Some(own) = self.ownership.get(&key).filter(|own| !own.is_classic) else {
             return self.current(of).map(drop);
         };
-        let has_kept = |offset: &PartitionOffset, epoch: u32| {
+        let still_owns = |offset: &PartitionOffset, epoch: u32| {
             let partition = (offset.topic, offset.partition);
             own.assigned.get(&partition).or(own.revoking.get(&partition)).is_some_and(|since| *since <= epoch)
         };
         let is_valid = of.generation.filter(|_| !own.is_away).is_some_and(|epoch| {
-            epoch == own.epoch || (epoch < own.epoch && offsets.iter().all(|offset| has_kept(offset, epoch)))
+            epoch == own.epoch
+                || (epoch < own.epoch && offsets.iter().all(|offset| still_owns(offset, epoch)))
         });
         if is_valid { Ok(()) } else { Err(GroupRefusal::StaleEpoch) }
     }

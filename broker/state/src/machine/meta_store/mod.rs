@@ -1,4 +1,4 @@
-//! Where a checkpoint of the state's records is kept: derived, and never trusted more than that.
+//! Where a checkpoint of the state's records is stored: derived, and never trusted more than that.
 //!
 //! A checkpoint is a header and records, committed together or not at all. Loading gives back what
 //! the last commit left, or says that it cannot; then the directory is moved aside and the state is
@@ -58,7 +58,7 @@ pub(crate) trait MetaStore: Send {
         changes: &mut dyn Iterator<Item = Change>,
     ) -> Result<(), MetaStoreError>;
 
-    /// Starts again with nothing; what was there is kept aside for inspection when it was damaged.
+    /// Starts again with nothing; what was there is set aside for inspection when it was damaged.
     fn reset(&mut self, damaged: bool) -> Result<(), MetaStoreError>;
 }
 
