@@ -6,6 +6,7 @@ pub(crate) mod queries;
 pub(crate) mod quotas;
 mod users;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -36,6 +37,8 @@ impl Feature for Access {
     fn topic_deleted(&mut self, _: &mut Kernel, _: TopicId) {}
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 

@@ -14,6 +14,7 @@ pub(crate) mod participant;
 pub(crate) mod queries;
 pub(crate) mod sequences;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -50,6 +51,8 @@ impl Feature for Batches {
     }
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 

@@ -11,6 +11,7 @@
 //! | a member, a queue lock, a lite subscription, differing filters, a drained generation | lost ownership or order |
 //! | a retry or dead-letter topic | messages that only the group's name leads to |
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use ledgermq_common::names::{dead_letter_topic, retry_topic};
@@ -19,7 +20,6 @@ use super::progress::Subscription;
 use super::{Delivery, HasDelivery};
 use crate::encoding::record_keys::RecordKey;
 use crate::kernel::Kernel;
-use crate::kernel::commands::naming::ExpireConsumerGroups;
 use crate::kernel::state::State;
 use crate::names::{ClientHash, ConsumerGroupId, TopicId};
 
@@ -28,7 +28,7 @@ fn all_topics(group: ConsumerGroupId) -> RangeInclusive<(ConsumerGroupId, TopicI
 }
 
 impl Delivery {
-    fn may_expire(&self, kernel: &Kernel, id: ConsumerGroupId) -> bool {
+    pub(crate) fn may_expire(&self, kernel: &Kernel, id: ConsumerGroupId) -> bool {
         let Some(group) = kernel.consumer_groups.get(&id) else { return false };
         let all_queues = (id, TopicId(0), 0)..=(id, TopicId(u32::MAX), u32::MAX);
         kernel.auto_created.contains(&id)
@@ -54,21 +54,9 @@ impl Delivery {
         })
     }
 
-    /// Unlike `delete_consumer_group`, this visits only the records of the listed groups.
-    pub(crate) fn expire_consumer_groups(
-        &mut self,
-        kernel: &mut Kernel,
-        command: &ExpireConsumerGroups,
-    ) -> Vec<String> {
-        let (mut expired, mut ids) = (Vec::new(), std::collections::BTreeSet::new());
-        for &id in &command.consumer_groups {
-            if !self.may_expire(kernel, id) {
-                continue;
-            }
-            let Some(name) = kernel.consumer_groups.get(&id).map(|group| group.name.clone()) else {
-                continue;
-            };
-            kernel.remove_consumer_group(&name);
+    /// Unlike a deletion, this visits only the records of the listed groups.
+    pub(super) fn drop_idle_groups(&mut self, kernel: &mut Kernel, ids: &BTreeSet<ConsumerGroupId>) {
+        for &id in ids {
             let subscribed: Vec<_> = self.subscriptions.range(all_topics(id)).map(|(key, _)| *key).collect();
             for key in subscribed {
                 self.drop_subscription(kernel, key);
@@ -79,11 +67,8 @@ impl Delivery {
                 kernel.dirty.insert(RecordKey::ExpiredUnread(key));
             }
             self.drop_mode(kernel, id);
-            expired.push(name);
-            ids.insert(id);
         }
         self.drop_ends_where(kernel, |group, _| ids.contains(&group));
-        expired
     }
 }
 

@@ -121,6 +121,10 @@ impl Feature for Delivery {
         self.drop_forbidden_topics(kernel, group);
     }
 
+    fn consumer_groups_expired(&mut self, kernel: &mut Kernel, groups: &BTreeSet<ConsumerGroupId>) {
+        self.drop_idle_groups(kernel, groups);
+    }
+
     fn queues_added(&mut self, kernel: &mut Kernel, topic: TopicId, queues: Range<u32>) {
         self.start_offsets_in(kernel, topic, queues);
     }

@@ -7,6 +7,7 @@ mod fences;
 pub(crate) mod operations;
 pub(crate) mod topic_views;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -40,6 +41,8 @@ impl Feature for Directory {
     }
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 

@@ -15,7 +15,7 @@ mod histories;
 pub(crate) mod partition_groups;
 pub(crate) mod transaction_queries;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -54,6 +54,8 @@ impl Feature for Kafka {
     fn topic_deleted(&mut self, _: &mut Kernel, _: TopicId) {}
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 

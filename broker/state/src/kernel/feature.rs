@@ -1,5 +1,6 @@
 //! The events at which features meet. `machine::lifecycle` calls every feature for each of them.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -22,6 +23,9 @@ pub(crate) trait Feature {
     fn topic_deleted(&mut self, kernel: &mut Kernel, topic: TopicId);
 
     fn consumer_group_deleted(&mut self, kernel: &mut Kernel, group: ConsumerGroupId);
+
+    /// Idle consumer groups that clients created were removed. One entry can remove many, so do not scan for each.
+    fn consumer_groups_expired(&mut self, kernel: &mut Kernel, groups: &BTreeSet<ConsumerGroupId>);
 
     fn queues_added(&mut self, kernel: &mut Kernel, topic: TopicId, queues: Range<u32>);
 

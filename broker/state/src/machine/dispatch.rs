@@ -274,8 +274,7 @@ dispatch! {
         self.delivery.take_retries(&mut self.kernel, &self.storage, &body, effects);
     SetPops(body) -> ConsumerGroup(ConsumerGroupResult) =
         self.delivery.set_pops(&mut self.kernel, body, effects);
-    ExpireConsumerGroups(body) -> ConsumerGroupsExpired(Vec<String>) =
-        Ok(self.delivery.expire_consumer_groups(&mut self.kernel, &body));
+    ExpireConsumerGroups(body) -> ConsumerGroupsExpired(Vec<String>) = Ok(self.expire_consumer_groups(&body));
 
     // mqtt
     ConnectDevice(body) -> Connected(ConnectOutcome) =

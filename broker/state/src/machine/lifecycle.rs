@@ -1,12 +1,13 @@
 //! Where features meet. Each event changes the kernel, and then calls every [`Feature`].
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
 
 use super::applied::Applied;
 use crate::kernel::commands::history::BeginHistory;
-use crate::kernel::commands::naming::{DeleteTopic, UpdateTopic};
+use crate::kernel::commands::naming::{DeleteTopic, ExpireConsumerGroups, UpdateTopic};
 use crate::kernel::commands::time::RewindTime;
 use crate::kernel::effects::Effects;
 use crate::kernel::feature::{Feature, OwedScan};
@@ -31,6 +32,21 @@ impl Applied {
         let Some(group) = self.kernel.remove_consumer_group(name) else { return false };
         self.each_feature(|feature, kernel| feature.consumer_group_deleted(kernel, group));
         true
+    }
+
+    /// Returns the names of the groups whose removal loses nothing.
+    pub(super) fn expire_consumer_groups(&mut self, command: &ExpireConsumerGroups) -> Vec<String> {
+        let (mut names, mut groups) = (Vec::new(), BTreeSet::new());
+        for &id in &command.consumer_groups {
+            if self.delivery.may_expire(&self.kernel, id)
+                && let Some(name) = self.kernel.consumer_groups.get(&id).map(|group| group.name.clone())
+            {
+                groups.extend(self.kernel.remove_consumer_group(&name));
+                names.push(name);
+            }
+        }
+        self.each_feature(|feature, kernel| feature.consumer_groups_expired(kernel, &groups));
+        names
     }
 
     pub(super) fn update_topic_settings(&mut self, command: UpdateTopic) -> Result<TopicResult, Refusal> {

@@ -30,6 +30,7 @@ pub(crate) mod sessions;
 pub(crate) mod shares;
 mod subscriptions;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -90,6 +91,9 @@ impl Feature for Mqtt {
     fn consumer_group_deleted(&mut self, kernel: &mut Kernel, group: ConsumerGroupId) {
         self.drop_share_group(kernel, group);
     }
+
+    /// The group of a share never expires, because `OpenShare` creates it as an administrator does.
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     /// The leader adds their streams with `BindTopic`.
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}

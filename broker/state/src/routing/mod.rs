@@ -7,7 +7,7 @@ mod handovers;
 pub(crate) mod queries;
 pub(crate) mod removal;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -41,6 +41,8 @@ impl Feature for Routing {
     }
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 

@@ -9,7 +9,7 @@ pub(crate) mod relocations;
 mod seals;
 pub(crate) mod search;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -53,6 +53,8 @@ impl Feature for Storage {
     }
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 

@@ -7,7 +7,7 @@ pub(crate) mod queries;
 pub(crate) mod queue;
 mod retries;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ledgermq_common::PhysicalOffset;
@@ -40,6 +40,8 @@ impl Feature for Timers {
     fn topic_deleted(&mut self, _: &mut Kernel, _: TopicId) {}
 
     fn consumer_group_deleted(&mut self, _: &mut Kernel, _: ConsumerGroupId) {}
+
+    fn consumer_groups_expired(&mut self, _: &mut Kernel, _: &BTreeSet<ConsumerGroupId>) {}
 
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 
