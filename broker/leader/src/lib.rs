@@ -9,7 +9,7 @@
 //! | `kernel`, `traffic` | proposals, the read barrier, long polls and records; the samples of rates and lag |
 //! | `consumers`, `timers`, `transactions`, `access` | consumer groups and filters; delayed messages; half messages; users and quotas |
 //! | `topics`, `audit_log`, `messages`, `retention` | topics and their settings; audit events; queries; expiry and compaction |
-//! | `offsets`, `produce`, `directory`, `backup` | pulls and commits; sends; the directory and the partition catalog; backup points |
+//! | `offsets`, `produce`, `directory`, `backup` | pulls and commits; sends; the directory and the partition catalog; cuts |
 //! | `coordinator`, `record_batches` | members, locks and modes of consumer groups; fetches and seeks |
 //! | `delivery`, `kafka`, `mqtt` | receives, acknowledgements and dead letters; what only these protocols need |
 //! | `growth`, `histories` | more queues for a topic; positions after another group's recovery |

@@ -77,7 +77,7 @@ mod timers;
 mod transactions;
 
 pub use access::audit_log::Audited;
-pub use access::queries::Accessor;
+pub use access::queries::Principal;
 pub use access::quotas::StoredQuotas;
 pub use answer::{
     Answer, BatchPartlyStored, BatchRefusal, ChangeOutcome, CommitOutcome, ConsumerGroupResult, DeadLettered,

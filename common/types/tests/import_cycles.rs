@@ -38,15 +38,38 @@ fn no_cycle_of_files_is_large() {
 
 #[test]
 fn the_state_of_a_feature_is_private_to_its_folder() {
-    for folder in [STATE, LEADER] {
-        let features = Crate::read(folder).features();
-        assert!(features.len() >= 10, "{folder} has only {:?}", features.keys());
-        for (feature, fields) in features {
-            // The handles of the kernel and of lower features are not this feature's state.
+    let assemblies =
+        [(STATE, "machine::applied", "\nfeatures! {"), (LEADER, "hosted", "pub struct HostedGroup {")];
+    for (folder, module, start) in assemblies {
+        let krate = Crate::read(folder);
+        let features = krate.features(module, start);
+        assert!(features.len() >= 10, "{folder} has only {features:?}");
+        for (module, feature) in &features {
+            let fields = block(&krate.modules[module].code, &format!("struct {feature} {{"));
+            // The handle of the kernel is not this feature's state.
             let is_visible = |field: &&str| field.starts_with("pub") && !field.contains(": Arc<Kernel>");
-            assert_eq!(fields.lines().map(str::trim).find(is_visible), None, "in {folder}/{feature}/mod.rs");
+            assert_eq!(fields.lines().map(str::trim).find(is_visible), None, "in {feature} of {folder}");
+
+            for (name, file) in krate.modules.iter().filter(|(name, _)| name.first() == module.first()) {
+                assert_eq!(exposing_method(&file.code), None, "in {name:?} of {folder}");
+            }
         }
     }
+}
+
+/// The signature of a method that lends a collection, or anything mutable, to other folders.
+fn exposing_method(code: &str) -> Option<&str> {
+    let methods = ["pub fn ", "pub(crate) fn "].into_iter().flat_map(|start| code.split(start).skip(1));
+    methods.filter_map(|method| method.split(['{', ';']).next()).find(|signature| {
+        let result = signature.rsplit_once("->").map_or("", |(_, result)| result);
+        ["&mut ", "&BTree", "&Hash", "&Chunked", "&Vec"].iter().any(|exposed| result.contains(exposed))
+    })
+}
+
+/// The lines between `start` and its closing brace.
+fn block<'a>(code: &'a str, start: &str) -> &'a str {
+    let lines = code.split_once(start).and_then(|(_, rest)| rest.split_once("\n}"));
+    lines.unwrap_or_else(|| panic!("`{start}` was not found")).0
 }
 
 /// A method that one folder adds to the type of another would be a dependency without an import. The queries of the
@@ -164,24 +187,15 @@ impl Crate {
         self.modules.iter().map(|(name, module)| (name.clone(), of(module))).collect()
     }
 
-    /// The fields of the struct that a top-level folder is named after.
-    fn features(&self) -> BTreeMap<String, String> {
-        let imports = self.imports();
-        let is_in = |name: &Name, folder: &str| name.first().is_some_and(|top| top == folder);
-        let imports_kernel = |folder: &str| {
-            imports
-                .iter()
-                .any(|(name, of)| is_in(name, folder) && of.iter().any(|name| is_in(name, "kernel")))
-        };
-        let tops = self
-            .modules
-            .iter()
-            .filter(|(name, _)| name.len() == 1 && name[0] != "kernel" && imports_kernel(&name[0]));
-        let features = tops.filter_map(|(name, module)| {
-            let (_, rest) = module.code.split_once(&format!("struct {} {{", type_name(&name[0])))?;
-            Some((name[0].clone(), rest.split_once("\n}")?.0.to_owned()))
+    /// The module and the name of each feature's struct, from the fields that follow `start` in `assembly`.
+    fn features(&self, assembly: &str, start: &str) -> Vec<(Name, String)> {
+        let assembly = &self.modules[&Name::from_iter(assembly.split("::").map(str::to_owned))];
+        let types = block(&assembly.code, start).lines().filter_map(|field| {
+            let (_, of) = field.split_once(": ")?;
+            Some(of.trim_start_matches("Arc<").trim_end_matches([',', '>']).to_owned())
         });
-        features.collect()
+        let module = |name: &String| self.module_of(&assembly.uses[name]).expect("a type of this crate");
+        types.filter(|name| name != "Kernel").map(|name| (module(&name), name)).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use ledgermq_access::UserStatus;
 use ledgermq_access::role::BLOCKED;
 use ledgermq_edge::policy::users::wire::{ROLE_KEY, USER_KEY, entry_of_role, entry_of_user, selects};
 use ledgermq_proto::admin as wire;
-use ledgermq_state::Accessor;
+use ledgermq_state::Principal;
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -69,23 +69,23 @@ pub(crate) async fn read_users(kernel: &Kernel, asked: &wire::ReadUsers) -> Resu
 
 fn page(kernel: &Kernel, asked: &wire::ReadAccess, known: Option<u64>) -> wire::AccessPage {
     let (changed, is_delta, found) = kernel.state.access_since(known);
-    let key_of = |accessor: &Accessor| match accessor {
-        Accessor::User(name, _) => format!("{USER_KEY}{name}"),
-        Accessor::Role(name, _) => format!("{ROLE_KEY}{name}"),
+    let key_of = |principal: &Principal| match principal {
+        Principal::User(name, _) => format!("{USER_KEY}{name}"),
+        Principal::Role(name, _) => format!("{ROLE_KEY}{name}"),
     };
-    let mut found: Vec<_> = found.into_iter().map(|accessor| (key_of(&accessor), accessor)).collect();
+    let mut found: Vec<_> = found.into_iter().map(|principal| (key_of(&principal), principal)).collect();
     found.retain(|(key, _)| *key > asked.after && selects(&asked.only, key));
     found.sort_unstable_by(|one, other| one.0.cmp(&other.0));
     let (mut page, mut bytes) = (wire::AccessPage { changed, is_delta, ..wire::AccessPage::default() }, 0);
-    for (key, accessor) in found {
+    for (key, principal) in found {
         if page.entries.len() >= PAGE_ENTRIES_MAX || bytes >= PAGE_BYTES_MAX {
             page.next = page.entries.last().map(|last| last.key.clone()).unwrap_or_default();
             break;
         }
-        let entry = match accessor {
-            Accessor::User(_, Some(user)) => entry_of_user(&user),
-            Accessor::Role(_, Some(role)) => entry_of_role(&role),
-            Accessor::User(_, None) | Accessor::Role(_, None) => {
+        let entry = match principal {
+            Principal::User(_, Some(user)) => entry_of_user(&user),
+            Principal::Role(_, Some(role)) => entry_of_role(&role),
+            Principal::User(_, None) | Principal::Role(_, None) => {
                 wire::AccessEntry { key, ..Default::default() }
             }
         };

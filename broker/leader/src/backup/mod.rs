@@ -1,4 +1,4 @@
-//! Backup points: the ends of all logs at one instant, which the wire and the log call *cuts*. Every leader executes
+//! Cuts: the ends of all logs at one instant, to which a backup is restored. Every leader executes
 //! the steps of one, which [`Cutter`] coordinates, and the home leader takes one periodically.
 
 use std::sync::{Arc, Weak};
@@ -83,9 +83,9 @@ fn position(kernel: &Kernel) -> CutStepResult {
     CutStepResult { end: Some(end), log_time_ms: kernel.state.now().get(), pause_id: 0 }
 }
 
-/// Logs a backup point every `interval` in which any log has grown, while this replica leads the home group. With an
+/// Logs a cut every `interval` in which any log has grown, while this replica leads the home group. With an
 /// interval of zero, it logs only the one that follows the removal of the last other group.
-pub(crate) async fn take_backup_points(backup: Weak<Backup>, edge: Edge, interval: Duration) {
+pub(crate) async fn take_cuts(backup: Weak<Backup>, edge: Edge, interval: Duration) {
     let (mut took, mut current_at) = (Duration::ZERO, Instant::now());
     let (is_periodic, interval) =
         if interval.is_zero() { (false, REMOVAL_CHECK_INTERVAL) } else { (true, interval) };
@@ -98,7 +98,7 @@ pub(crate) async fn take_backup_points(backup: Weak<Backup>, edge: Edge, interva
         if home_of(&cluster).is_some_and(|home| home.id < backup.kernel.id) {
             return;
         }
-        // A backup point of the home group alone tells a restore that the others were removed.
+        // A cut of the home group alone tells a restore that the others were removed.
         let is_wanted = match cluster.groups.len() {
             1 => backup.kernel.state.last_cut().is_some_and(|cut| cut.ends.len() > 1),
             _ => is_periodic,

@@ -2,7 +2,7 @@
 //!
 //! | Who gives up | When |
 //! |---|---|
-//! | the retry policy | the last delivery it allows has ended without an acknowledgement ([`bury_exhausted`]) |
+//! | the retry policy | the last delivery it allows has ended without an acknowledgement ([`dead_letter_exhausted`]) |
 //! | the consumer | it calls ForwardMessageToDeadLetterQueue ([`forward`]) |
 //! | nobody | an operator gives letters back ([`redrive`]) |
 //!
@@ -49,7 +49,7 @@ const OPEN_DELIVERIES_SEARCHED_MAX: usize = 4_096;
 const LETTERS_SEARCHED_MAX: u32 = 4_096;
 
 /// Moves what was delivered often enough to the dead letters, while this node leads.
-pub(crate) async fn bury_exhausted(kernel: Weak<Kernel>) {
+pub(crate) async fn dead_letter_exhausted(kernel: Weak<Kernel>) {
     let mut look = tokio::time::interval(BURY_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

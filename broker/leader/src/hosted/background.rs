@@ -64,7 +64,7 @@ tasks! {
     Directory,
     /// Drains a broker group that is being removed.
     GroupRemoval,
-    /// Logs backup points of all broker groups.
+    /// Logs cuts of all broker groups.
     Cuts,
     /// Moves Kafka offsets and MQTT cursors back after another broker group was restored or recovered.
     Histories,
@@ -123,7 +123,7 @@ impl Host {
                 transactions::check_back::check_transactions(Arc::downgrade(&hosted.transactions)).boxed()
             }
             Task::DeadLetters => {
-                delivery::dead_letters::bury_exhausted(Arc::downgrade(&hosted.kernel)).boxed()
+                delivery::dead_letters::dead_letter_exhausted(Arc::downgrade(&hosted.kernel)).boxed()
             }
             Task::Retention => retention::expiry::keep_retention(Arc::downgrade(&hosted.retainer)).boxed(),
             Task::SubscriptionExpiry => {
@@ -142,9 +142,7 @@ impl Host {
                 directory::upkeep::keep_directory(Arc::downgrade(&hosted.kernel), edge).boxed()
             }
             Task::GroupRemoval => removal::leave_cluster(Arc::downgrade(&hosted.remover), edge).boxed(),
-            Task::Cuts => {
-                backup::take_backup_points(Arc::downgrade(&hosted.backup), edge, self.cut_interval).boxed()
-            }
+            Task::Cuts => backup::take_cuts(Arc::downgrade(&hosted.backup), edge, self.cut_interval).boxed(),
             Task::Histories => histories::follow_histories(Arc::downgrade(&hosted.follower), edge).boxed(),
             Task::AuditLog => {
                 audit_log::append::keep_audit_log(Arc::downgrade(&hosted.audit_log), edge).boxed()

@@ -50,8 +50,8 @@ impl Drop for Pause<'_> {
 
 impl HostedGroup {
     /// Gives leadership to this follower.
-    pub async fn transfer_to(&self, heir: NodeId, within: Duration) -> Result<(), HandOverError> {
-        self.transfer(within, |rest| self.kernel.group.hand_over_to(heir, rest)).await
+    pub async fn transfer_to(&self, successor: NodeId, within: Duration) -> Result<(), HandOverError> {
+        self.transfer(within, |rest| self.kernel.group.hand_over_to(successor, rest)).await
     }
 
     /// Gives leadership to the most caught-up follower; to one of `avoided` only if no other can lead.

@@ -11,7 +11,7 @@ use crate::kernel::state::State;
 
 /// A user or role by its name; `None` if it has been deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Accessor {
+pub enum Principal {
     User(String, Option<Arc<User>>),
     Role(String, Option<Arc<Role>>),
 }
@@ -34,21 +34,21 @@ impl<S: HasAccess> State<S> {
 
     /// Returns the last change, `true`, and what has changed since `known`. If this replica does not remember that, it
     /// returns `false` and all users and roles.
-    pub fn access_since(&self, known: Option<u64>) -> (u64, bool, Vec<Accessor>) {
+    pub fn access_since(&self, known: Option<u64>) -> (u64, bool, Vec<Principal>) {
         let applied = self.applied_state();
         let access = &applied.access().principals;
         let Some(first) = access.recent.iter().rposition(|(before, _)| Some(*before) == known) else {
             let users =
-                access.users.values().map(|user| Accessor::User(user.name.clone(), Some(Arc::clone(user))));
+                access.users.values().map(|user| Principal::User(user.name.clone(), Some(Arc::clone(user))));
             let roles =
-                access.roles.values().map(|role| Accessor::Role(role.name.clone(), Some(Arc::clone(role))));
+                access.roles.values().map(|role| Principal::Role(role.name.clone(), Some(Arc::clone(role))));
             return (access.changed, false, users.chain(roles).collect());
         };
         let names: BTreeSet<&Named> = access.recent.range(first..).flat_map(|(_, names)| names).collect();
         let changed = names.into_iter().map(|named| match named {
-            Named::User(name) => Accessor::User(name.clone(), access.user(name).cloned()),
+            Named::User(name) => Principal::User(name.clone(), access.user(name).cloned()),
             Named::Role(name) => {
-                Accessor::Role(name.clone(), access.role(name).map(|(_, role)| Arc::clone(role)))
+                Principal::Role(name.clone(), access.role(name).map(|(_, role)| Arc::clone(role)))
             }
         });
         (access.changed, true, changed.collect())

@@ -3,8 +3,8 @@
 //! A key is the tag of its kind, and then its parts ([`KeyPart`]). Two kinds may have the same tag if their keys differ
 //! in length.
 //!
-//! A new kind needs a row here, a [`Record`](super::record::Record) in its feature, and a line in
-//! `tests/stored/records.txt`. It is persisted, so it must not exist below the
+//! A new kind needs a row here, a [`Record`](super::record::Record) in its feature, and a line in one of the
+//! files of `LATER_RECORDS` (`tests/stored.rs`). It is persisted, so it must not exist below the
 //! [feature level](ledgermq_common::features) that brings it.
 
 use ledgermq_common::PhysicalOffset;

@@ -34,7 +34,7 @@ use crate::kernel::lite::is_lite;
 use crate::kernel::refusal::Refusal;
 use crate::names::TopicId;
 
-/// With more, two passes count as the later one, whose tombstones are then kept longer.
+/// With more, two passes count as the later one, whose tombstones are then retained longer.
 const PASSES_MAX: usize = 16;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(crate) struct Relocation {
     pub(crate) pass_end: u64,
     /// The bytes that the last pass left.
     pub(crate) clean_bytes: u64,
-    /// Whether the current or last pass kept a tombstone.
+    /// Whether the current or last pass retained a tombstone.
     pub(crate) has_tombstones: bool,
     pub(crate) passes: Passes,
 }

@@ -132,8 +132,8 @@ fn a_deleted_user_leaves_its_roles_and_a_node_reads_only_what_has_changed() {
     let viewer = replica.state.roles().remove(0);
     assert_eq!(Vec::from_iter(&viewer.members), ["bob"]);
     let changes = vec![
-        crate::Accessor::User("alice".to_owned(), None),
-        crate::Accessor::Role("viewer".to_owned(), Some(viewer)),
+        crate::Principal::User("alice".to_owned(), None),
+        crate::Principal::Role("viewer".to_owned(), Some(viewer)),
     ];
     assert_eq!(replica.state.access_since(Some(known)), (replica.state.access_changed(), true, changes));
     let (_, is_delta, all) = replica.state.access_since(Some(known + 1_000));

@@ -4,8 +4,6 @@
 //! |---|---|---|
 //! | [`WaitingRetry`] | `r` 7, physical offset u64 of a reference that waits for its time | retry topic u32, physical offset u64 of the message |
 
-use std::collections::BTreeMap;
-
 use ledgermq_common::PhysicalOffset;
 
 use super::Timers;
@@ -86,9 +84,9 @@ impl Timers {
         kernel.dirty.extend([RecordKey::Timers(Alone), RecordKey::WaitingRetry(key.physical)]);
     }
 
-    /// By the physical offset of the reference.
-    pub(crate) fn waiting_retries(&self) -> &BTreeMap<PhysicalOffset, WaitingRetry> {
-        &self.retries
+    /// Each with the physical offset of its reference, in that order.
+    pub(crate) fn waiting_retries(&self) -> impl ExactSizeIterator<Item = (PhysicalOffset, WaitingRetry)> {
+        self.retries.iter().map(|(reference, retry)| (*reference, *retry))
     }
 
     /// The oldest message that a retry refers to, and the retry topic.

@@ -38,7 +38,7 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    pub(crate) fn undecided(&self) -> &BTreeMap<PhysicalOffset, Transaction> {
+    fn undecided(&self) -> &BTreeMap<PhysicalOffset, Transaction> {
         &self.undecided
     }
 

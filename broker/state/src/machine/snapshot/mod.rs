@@ -155,7 +155,23 @@ impl Captured {
         let keys = applied.record_keys_where(|key| !is_shared(key));
         let records = keys.filter_map(|key| applied.record(key).map(|value| (key, value))).collect();
         let topics = SharedRecords::of(applied);
-        let timers = applied.timers.freeze();
+        // A feature whose state is all in its records answers `_`. Any other needs a section of the snapshot, and files
+        // in the checkpoint. The kept files of `storage` are copied in front of the snapshot (`kept::copy`).
+        let Applied {
+            kernel: _,
+            unwritten: _,
+            routing: _,
+            access: _,
+            transactions: _,
+            timers,
+            batches: _,
+            directory: _,
+            storage: _,
+            kafka: _,
+            delivery: _,
+            mqtt: _,
+        } = applied;
+        let timers = timers.freeze();
         let keys = applied.kernel.keys.freeze();
         let released_below = applied.kernel.references.progress.released_below;
         let (scalars, window) = (applied.kernel.scalars, applied.kernel.window.view());

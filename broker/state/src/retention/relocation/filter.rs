@@ -5,9 +5,9 @@
 //! | a message whose key has a later offset within the pass | removed |
 //! | a tombstone that a pass covered `delete.retention.ms` ago | removed |
 //! | an aborted message, a marker | removed |
-//! | any other message, also one without a key | kept |
+//! | any other message, also one without a key | stays |
 //!
-//! A single record that is kept is copied. So is a batch that loses nothing; the survivors of other batches are packed
+//! A single record that stays is copied. So is a batch that loses nothing; the survivors of other batches are packed
 //! into new ones, which belong to no producer and no transaction.
 
 use std::ops::Range;

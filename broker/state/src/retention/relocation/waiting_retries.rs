@@ -3,6 +3,8 @@
 //! Retries and other messages can pin the same segments, and [those move](crate::retention::relocation::pins) only after the retries have.
 //! So retries also leave segments that something else pins, but only if they take a small part of them.
 
+use std::collections::BTreeMap;
+
 use ledgermq_common::{PhysicalOffset, features};
 
 use super::ReadLog;
@@ -34,7 +36,7 @@ impl<S: HasRetention> State<S> {
                 return Vec::new();
             }
             (
-                applied.timers().waiting_retries().clone(),
+                BTreeMap::from_iter(applied.timers().waiting_retries()),
                 applied.kernel().scalars.now.saturating_add_ms(SOON_MS),
             )
         };

@@ -59,7 +59,7 @@ pub(crate) struct KeptQueue {
     pub(crate) end: u64,
     /// The passes that this replica has completed.
     pub(crate) passes: Passes,
-    /// The first tombstone that the last pass kept.
+    /// The first tombstone that the last pass retained.
     pub(crate) first_tombstone: Option<u64>,
     /// In ascending order of offsets, without overlaps.
     pub(crate) sections: Vec<Section>,

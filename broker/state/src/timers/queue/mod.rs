@@ -218,7 +218,7 @@ impl TimerQueue {
         key <= self.progress.fired_through || self.earlier_fires.contains(key)
     }
 
-    pub(crate) fn recalled(&self) -> &BTreeSet<TimerKey> {
+    pub(super) fn recalled(&self) -> &BTreeSet<TimerKey> {
         &self.recalled
     }
 
