@@ -1,5 +1,7 @@
 //! The lock around the applied state, through which every query reads.
 
+use std::cell::RefCell;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
@@ -40,11 +42,64 @@ impl<S: HasKernel> State<S> {
         FeatureLevel::new(self.feature_level.load(std::sync::atomic::Ordering::Acquire))
     }
 
-    pub(crate) fn applied_state(&self) -> RwLockReadGuard<'_, S> {
-        self.applied.read()
+    /// Do not call another query while holding the guard: it would wait behind apply, which waits for the guard.
+    #[track_caller]
+    pub(crate) fn applied_state(&self) -> Guard<RwLockReadGuard<'_, S>> {
+        Guard { _held: Held::mark(self), guard: self.applied.read() }
     }
 
-    pub(crate) fn applied_state_mut(&self) -> RwLockWriteGuard<'_, S> {
-        self.applied.write()
+    #[track_caller]
+    pub(crate) fn applied_state_mut(&self) -> Guard<RwLockWriteGuard<'_, S>> {
+        Guard { _held: Held::mark(self), guard: self.applied.write() }
+    }
+}
+
+pub(crate) struct Guard<G> {
+    guard: G,
+    _held: Held,
+}
+
+impl<G: Deref> Deref for Guard<G> {
+    type Target = G::Target;
+
+    fn deref(&self) -> &Self::Target {
+        &self.guard
+    }
+}
+
+impl<G: DerefMut> DerefMut for Guard<G> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.guard
+    }
+}
+
+thread_local! {
+    /// The addresses of the states that this thread has locked.
+    static HELD: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A second read lock deadlocks only if apply arrives between the two. With debug assertions it always panics.
+struct Held(usize);
+
+impl Held {
+    #[track_caller]
+    fn mark<S: HasKernel>(state: &State<S>) -> Self {
+        let address = std::ptr::from_ref(state).addr();
+        if cfg!(debug_assertions) {
+            assert!(
+                !HELD.with_borrow(|held| held.contains(&address)),
+                "this thread has already locked the state"
+            );
+            HELD.with_borrow_mut(|held| held.push(address));
+        }
+        Self(address)
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if cfg!(debug_assertions) {
+            HELD.with_borrow_mut(|held| held.retain(|address| *address != self.0));
+        }
     }
 }

@@ -551,6 +551,7 @@ impl StateMachine for BrokerState {
 
     /// What a leader found to be referred to no more, and the log says so.
     fn retained_from(&self) -> PhysicalOffset {
-        self.applied_state().storage.needed_from(&self.applied_state().kernel)
+        let applied = self.applied_state();
+        applied.storage.needed_from(&applied.kernel)
     }
 }

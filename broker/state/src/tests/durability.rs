@@ -443,3 +443,12 @@ fn without_index(snapshot: &[u8]) -> Vec<u8> {
     }
     out
 }
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "this thread has already locked the state")]
+fn a_query_under_the_lock_panics_instead_of_risking_a_deadlock() {
+    let replica = Replica::in_memory();
+    let _applied = replica.state.applied_state();
+    replica.state.retained_from();
+}
