@@ -12,7 +12,7 @@ use crate::kernel::leadership;
 /// In an error.
 const MEMBERS_NAMED_MAX: usize = 4;
 
-/// A member that went on would begin anew, at the oldest message of every topic.
+/// A member that continued would start again at the oldest message of every topic.
 pub(crate) async fn delete_consumer_group(
     coordinator: &Coordinator,
     name: &ConsumerGroupName,

@@ -193,7 +193,7 @@ pub(super) fn not_changed(outcome: DeliveryOutcome, subject: &Subject) -> Refuse
 }
 
 impl Delivery {
-    /// Which delivery of the message is under way, from 1.
+    /// The delivery attempt that is in flight, from 1.
     pub(super) fn delivery_attempt(
         &self,
         consumer_group: ConsumerGroupId,

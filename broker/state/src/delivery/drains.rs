@@ -1,4 +1,4 @@
-//! How far each consumer group with order has drained the [generations](crate::routing::generations) of a topic.
+//! How far each FIFO consumer group has drained the [generations](crate::routing::generations) of a topic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ encoded_fields!(Held { through, keys });
 in_map! { Drained => Drained, Delivery.drained }
 in_map! { HeldMessageGroups => Arc<Held>, Delivery.held }
 
-/// The part of one queue that a consumer group with order may receive.
+/// The part of one queue that a FIFO consumer group may receive.
 #[derive(Debug, Default)]
 pub(crate) struct Served {
     end: Option<u64>,

@@ -1,4 +1,4 @@
-//! The commands by which a consumer group with order passes the generations of a topic.
+//! The commands by which a FIFO consumer group passes the generations of a topic.
 //!
 //! | Kind | Body |
 //! |---|---|
