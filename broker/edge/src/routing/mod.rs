@@ -4,7 +4,7 @@
 //! election, [`attempt`] executes it once, and [`forward`] is the connection to another node. A retry after an unknown
 //! outcome is safe, because sends are deduplicated and other requests are idempotent or expire.
 //!
-//! [`liveness`], [`outages`] and [`drain`] track which nodes can serve clients.
+//! `probes` asks other nodes who leads. [`liveness`], [`outages`] and [`drain`] track which nodes can serve clients.
 
 pub mod attempt;
 pub mod drain;
@@ -13,6 +13,7 @@ pub(crate) mod leader_watch;
 pub mod leaders;
 pub mod liveness;
 pub mod outages;
+mod probes;
 mod retries;
 
 use std::sync::Arc;

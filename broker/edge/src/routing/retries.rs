@@ -7,14 +7,13 @@
 //! | What happens | What the caller does |
 //! |---|---|
 //! | not leader, with a hint | goes there at once (a few hops), else paces |
-//! | not leader, no hint | asks all members who leads, one probe for all held requests; woken by any news |
+//! | not leader, no hint | has all members [probed](super::probes); woken by any news |
 //! | no connection, connection lost | as no hint; a lost request is repeated, which is safe |
 //! | outcome unknown | repeats |
-//! | leader stopped: no answer, connection open | asks the other members who leads; repeats at a leader of a newer term |
+//! | leader stopped: no answer, connection open | has the other members probed; repeats at a leader of a newer term |
 //! | overloaded | answers at once: waiting would add to the load |
 //! | time is up | `NoLeader` if nothing was sent that may have been executed, else `NoAnswer` |
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,8 +21,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use ledgermq_common::{FeatureLevel, GroupName, NodeId, Term};
 use ledgermq_proto::forward::LeadersResponse;
-use ledgermq_proto::raft::GroupIdentity;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -34,10 +31,10 @@ use crate::request::{
     CallContext, CallFailed, GroupRequest, GroupResponse, Leadership, LocalGroups, NotExecuted,
 };
 use crate::routing::attempt::{Errand, Execution, Failed};
-use crate::routing::forward::Lane;
 use crate::routing::forward::link::{LinkError, Links};
 use crate::routing::leaders::LeaderTable;
 use crate::routing::liveness::Probed;
+use crate::routing::probes::{Probes, Watch};
 
 /// Pause between two attempts without news, drawn between the two.
 const PACE_MS_MIN: u64 = 10;
@@ -47,18 +44,13 @@ const DENIAL_LASTS: Duration = Duration::from_millis(50);
 const DOUBT_AFTER: Duration = Duration::from_secs(1);
 /// Hints followed in a row without a pause.
 const HOPS_MAX: u32 = 3;
-/// A member that has not responded to a probe after this does not hold up the next probe.
-const PROBE_INTERVAL: Duration = Duration::from_millis(150);
-/// A node that is busy is not dead.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(1_000);
 
 pub struct GroupCaller {
     local: Arc<dyn LocalGroups>,
     topology: Arc<dyn Topology>,
     links: Arc<Links>,
     leaders: Arc<LeaderTable>,
-    /// Groups whose members are being asked for the leader right now.
-    probing: Arc<Mutex<BTreeSet<GroupName>>>,
+    probes: Arc<Probes>,
     /// Staggers the retries without random numbers, so that a simulation replays.
     pauses: AtomicU64,
     stopping: CancellationToken,
@@ -85,7 +77,8 @@ impl GroupCaller {
         stopping: CancellationToken,
     ) -> Self {
         let leaders = Arc::new(LeaderTable::new(local.clone()));
-        Self { local, topology, links, leaders, probing: Arc::default(), pauses: AtomicU64::new(0), stopping }
+        let probes = Arc::new(Probes::new(links.clone(), topology.clone(), leaders.clone()));
+        Self { local, topology, links, leaders, probes, pauses: AtomicU64::new(0), stopping }
     }
 
     pub fn leaders(&self) -> &Arc<LeaderTable> {
@@ -186,8 +179,11 @@ impl GroupCaller {
             }
             let known = self.leaders.get(group);
             let Some((target, node)) = self.choose(view, known, denial.as_ref()) else {
-                self.probe(view, None);
-                Box::pin(self.pace(&mut news, until)).await;
+                Box::pin(async {
+                    let _watch = self.watch(view, None, Duration::from_millis(PACE_MS_MIN));
+                    self.pace(&mut news, until).await;
+                })
+                .await;
                 continue;
             };
             let attempt = match target {
@@ -284,7 +280,7 @@ impl GroupCaller {
 
     /// Probes another node. Returns `None` if it is silent.
     pub(crate) async fn ask_for_leaders(&self, member: &MemberView) -> Option<LeadersResponse> {
-        leaders_known_to(member, &self.links, &*self.topology).await
+        self.probes.ask(member).await
     }
 
     /// Whether a node is there. This node always counts as serving.
@@ -349,6 +345,7 @@ impl GroupCaller {
     ) -> Result<E::Answer, Failed> {
         let answer = errand.there(member);
         tokio::pin!(answer);
+        let mut watch = None;
         loop {
             let patience = errand.suspect_after();
             tokio::select! {
@@ -361,8 +358,8 @@ impl GroupCaller {
                     }
                 }
                 // The leader may have announced a delay in the meantime.
-                () = tokio::time::sleep(patience) => if errand.suspect_after() <= patience {
-                    self.probe(view, Some(member.node));
+                () = tokio::time::sleep(patience), if watch.is_none() => if errand.suspect_after() <= patience {
+                    watch = Some(self.watch(view, Some(member.node), patience));
                 },
             }
         }
@@ -373,58 +370,11 @@ impl GroupCaller {
         }
     }
 
-    /// Asks the other members who leads; what they say arrives as news. One probe per group at a
-    /// time, however many requests wait. A late response still counts: the members may be far away.
-    fn probe(&self, view: &GroupView, suspect: Option<NodeId>) {
-        if !self.probing.lock().insert(view.name.clone()) {
-            return;
-        }
-        let (links, leaders, probing) = (self.links.clone(), self.leaders.clone(), self.probing.clone());
-        let here = self.local.node();
-        let (view, topology) = (view.clone(), self.topology.clone());
-        tokio::spawn(async move {
-            let asked = view
-                .members
-                .iter()
-                .filter(|member| Some(member.node) != suspect && Some(member.node) != here)
-                .map(async |member| {
-                    let Some(answer) = leaders_known_to(member, &links, &*topology).await else { return };
-                    for told in answer.leaders.into_iter().filter(|told| told.group == view.name.as_str()) {
-                        let told = Leadership { term: Term(told.term), leader: told.leader.map(NodeId) };
-                        leaders.learn(&view.name, told);
-                    }
-                });
-            let mut asked = join_all(asked);
-            let is_late = timeout(PROBE_INTERVAL, &mut asked).await.is_err();
-            probing.lock().remove(&view.name);
-            if is_late {
-                asked.await;
-            }
-        });
+    /// Has the other members asked who leads; what they say arrives as news.
+    fn watch(&self, view: &GroupView, suspect: Option<NodeId>, interval: Duration) -> Watch<'_> {
+        let is_asked = |member: &&MemberView| Some(member.node) != suspect && !self.is_this_node(member.node);
+        self.probes.watch(&view.name, view.members.iter().filter(is_asked), interval)
     }
-}
-
-/// Omits the groups that have another identity on that node. A node that has only such groups counts as silent.
-async fn leaders_known_to(
-    member: &MemberView,
-    links: &Links,
-    topology: &dyn Topology,
-) -> Option<LeadersResponse> {
-    let mut response = timeout(ANSWERS_WITHIN, links.leaders(member)).await.ok()?.ok()?;
-    if response.leaders.is_empty() {
-        return Some(response);
-    }
-    response.leaders.retain(|told| {
-        let own = GroupName::parse(&told.group).ok().and_then(|group| topology.identity(&group));
-        !GroupIdentity::are_different(told.identity, own)
-    });
-    let shares_a_group = topology.cluster().is_none_or(|cluster| {
-        response.leaders.iter().any(|told| cluster.groups.contains_key(told.group.as_str()))
-    });
-    if !shares_a_group {
-        links.distrust(member, Lane::Consume);
-    }
-    (!response.leaders.is_empty()).then_some(response)
 }
 
 fn gave_up(
