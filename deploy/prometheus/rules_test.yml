@@ -295,6 +295,28 @@ tests:
               description: "After it expires, new connections between this node and the others fail. Replace the certificate files; no restart is needed. See docs/reference/security.md."
               runbook: "docs/operate/runbooks.md#ledgermqpeercertificateexpires"
 
+  - name: a refused connection raises an alert for five minutes
+    interval: 1m
+    input_series:
+      - series: 'ledgermq_port_connections_refused_total{instance="broker-1:8083", port="kafka", limit="open_files"}'
+        values: "0x4 7x15"
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: LedgerMQConnectionsRefused
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              instance: broker-1:8083
+              port: kafka
+              limit: open_files
+            exp_annotations:
+              summary: "the kafka port of broker-1:8083 refuses connections"
+              description: "Clients cannot connect to this node. Its log names the limit and how to raise it."
+              runbook: "docs/operate/runbooks.md#ledgermqconnectionsrefused"
+      - eval_time: 15m
+        alertname: LedgerMQConnectionsRefused
+        exp_alerts: []
+
   - name: the certificate of a client port alerts two weeks before it expires
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ use axum::routing::get;
 use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_edge::request::topology::Topology as _;
-use ledgermq_listener::{Admission, ServedCertificate};
+use ledgermq_listener::{Admission, ConnectionBudget, ServedCertificate};
 use ledgermq_monitoring::{Exposition, metrics, trust};
 use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
@@ -31,6 +31,7 @@ pub(crate) struct Shown {
     pub peer_tls: Arc<PeerTls>,
     pub guard: Arc<Guard>,
     pub certificate: ServedCertificate,
+    pub budget: Arc<ConnectionBudget>,
     pub admission: Arc<Admission>,
 }
 
@@ -72,6 +73,7 @@ async fn metrics(State(shown): State<Shown>) -> impl IntoResponse {
     out.value(metrics::ledgermq_nameserver_registrations_accepted_total, counters.accepted.load(Relaxed));
     out.value(metrics::ledgermq_nameserver_registrations_refused_total, counters.refused.load(Relaxed));
     out.value(metrics::ledgermq_nameserver_registrations_expired_total, counters.expired.load(Relaxed));
+    shown.budget.expose(&mut out);
     shown.peer_tls.expose(&mut out);
     trust::expose(&[shown.guard.trust_statuses(), shown.admission.trust_statuses()].concat(), &mut out);
     out.optional(metrics::ledgermq_client_certificate_expires_seconds, shown.certificate.expires_s());

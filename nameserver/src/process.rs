@@ -27,7 +27,7 @@ use ledgermq_grpc::{Front, FrontConfig};
 use ledgermq_listener::settings::PortName;
 use ledgermq_listener::{
     Admission, AdmissionError, BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode,
-    raise_open_file_limit,
+    ConnectionBudget,
 };
 use ledgermq_peers::files::CHECK_INTERVAL;
 use ledgermq_peers::{PeerTls, PeerTlsError, PeerTlsMode};
@@ -134,17 +134,15 @@ impl Nameserver {
                     TempDir::with_prefix("ledgermq-nameserver-").map_err(StartError::CertificateDirectory)?,
                 ),
             };
-            let open_files = raise_open_file_limit().unwrap_or_else(|error| {
-                warn!(%error, "failed to raise the open file limit");
-                1024
-            });
+            let budget = Arc::new(ConnectionBudget::of_process(&["listen.client"], 1));
             if !config.tls.directory.as_os_str().is_empty() {
                 admission.keep_lists_in(&config.tls.directory).map_err(StartError::from)?;
             }
-            let limits = ListenerLimits::default().within_open_files(open_files, 1);
+            let limits = ListenerLimits::default();
             let listener =
                 ClientListener::bind(checked.client, tls_mode(&config, certificate_dir.as_ref()), limits)
                     .map_err(|source| StartError::ClientPort { address: checked.client, source })?
+                    .with_budget(&budget, "listen.client")
                     .with_nodes(Arc::clone(&peer_tls))
                     .with_admission(&admission, PortName::Client);
             let (client_addr, certificate) = (listener.local_addr(), listener.certificate());
@@ -200,6 +198,7 @@ impl Nameserver {
                 peer_tls: peer_tls.clone(),
                 guard,
                 certificate,
+                budget,
                 admission: Arc::clone(&admission),
             };
             let http = http::serve(http_listener, shown, leaving.clone().cancelled_owned());

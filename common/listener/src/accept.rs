@@ -27,6 +27,7 @@ use tokio_stream::Stream;
 use tracing::{debug, warn};
 
 use crate::admission::{Admission, Gate};
+use crate::budget::{ConnectionBudget, PortShare};
 use crate::certificate::{CertificateError, LiveCertificate, TlsMode};
 use crate::expiry::ServedCertificate;
 use crate::handshake::{HandshakeError, Security, handshake};
@@ -42,6 +43,7 @@ pub struct ClientListener {
     security: Security,
     certificate: Option<Arc<LiveCertificate>>,
     limits: ListenerLimits,
+    share: Arc<PortShare>,
     counters: Arc<ListenerCounters>,
 }
 
@@ -138,12 +140,20 @@ impl ClientListener {
         self
     }
 
+    /// Counts the connections in the process's budget, which must list `key`.
+    #[must_use]
+    pub fn with_budget(mut self, budget: &ConnectionBudget, key: &str) -> Self {
+        self.share = budget.port(key);
+        self
+    }
+
     /// Takes nobody until it is said whom.
     fn listen(addr: SocketAddr, limits: ListenerLimits) -> Result<Self, SocketError> {
         let socket = listen(addr).map_err(|source| SocketError { addr, source })?;
         let local_addr = socket.local_addr().map_err(|source| SocketError { addr, source })?;
         let (security, counters) = (Security::default(), Arc::default());
-        Ok(Self { socket, local_addr, security, certificate: None, limits, counters })
+        let share = PortShare::exempt("the port");
+        Ok(Self { socket, local_addr, security, certificate: None, limits, share, counters })
     }
 
     pub fn local_addr(&self) -> SocketAddr {
@@ -212,7 +222,7 @@ impl Stream for Incoming {
 }
 
 async fn accept_connections(listener: ClientListener, sender: mpsc::Sender<ClientStream>) {
-    let ClientListener { socket, security, limits, counters, .. } = listener;
+    let ClientListener { socket, local_addr, security, limits, share, counters, .. } = listener;
     let slots = Arc::new(Semaphore::new(limits.connections_max));
     let mut handshakes = Handshakes::default();
     let mut pause = ACCEPT_PAUSE_MIN;
@@ -234,11 +244,16 @@ async fn accept_connections(listener: ClientListener, sender: mpsc::Sender<Clien
             }
         };
         pause = ACCEPT_PAUSE_MIN;
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            counters.refused_full.fetch_add(1, Ordering::Relaxed);
-            debug!(%peer_addr, connections_max = limits.connections_max, "connection limit reached");
-            reset(tcp);
-            continue;
+        let slot = match share.admit(&slots) {
+            Ok(slot) => slot,
+            Err(full) => {
+                counters.refused_full.fetch_add(1, Ordering::Relaxed);
+                if let Some(warning) = share.refuse(full, (local_addr, &limits), Instant::now()) {
+                    warn!(%peer_addr, "{warning}");
+                }
+                reset(tcp);
+                continue;
+            }
         };
         handshakes.make_room(limits.handshakes_max).await;
         let (security, sender, counters) = (security.clone(), sender.clone(), Arc::clone(&counters));

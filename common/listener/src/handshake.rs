@@ -7,10 +7,10 @@ use std::sync::Arc;
 use ledgermq_peers::{PROTOCOL as NODES_PROTOCOL, PeerTls};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use crate::budget::Slot;
 use crate::admission::{Certified, Gate};
 use crate::authority::AuthorityRepairStream;
 use crate::limits::{TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL, TCP_KEEPALIVE_PROBES};
@@ -70,7 +70,7 @@ pub(crate) async fn handshake(
     mut tcp: TcpStream,
     mut peer_addr: SocketAddr,
     security: Security,
-    slot: OwnedSemaphorePermit,
+    slot: Slot,
 ) -> Result<ClientStream, HandshakeError> {
     let local_addr = tcp.local_addr()?;
     tcp.set_nodelay(true)?;

@@ -26,13 +26,13 @@
 //! | `server_name` | the TLS handshake of clients whose server name is a list, and what a client offers |
 //! | `limits` | every bound of this crate |
 //! | `request_memory` | the memory that the unfinished requests of all ports share |
-//! | `open_files` | the process's limit on file descriptors |
+//! | `open_files`, `budget` | the process's limit on file descriptors, and how its ports share them |
 //!
 //! | Failure | What happens |
 //! |---|---|
 //! | a client stalls in the TLS handshake or before the HTTP/2 preface | closed at the handshake deadline |
 //! | more clients are in that phase than the limit | the one that stalls longest is closed, after a short patience |
-//! | more connections than the limit | the new one is reset, so that its client tries another node |
+//! | more connections than the limit | the new one is reset, so that its client tries another node; a warning and a metric say so |
 //! | the process is out of file descriptors | accepting pauses and goes on; connections live on |
 //! | bytes that are neither TLS nor HTTP/2 | passed on: the HTTP/2 server refuses them |
 //! | the certificate is replaced by an unreadable one | the old one stays, with a warning |
@@ -43,6 +43,7 @@
 mod accept;
 mod admission;
 mod authority;
+mod budget;
 mod certificate;
 mod expiry;
 mod handshake;
@@ -61,6 +62,7 @@ mod verifier;
 pub use accept::{BindError, ClientListener, Incoming, ListenerCounters, SocketError};
 pub use admission::Admission;
 pub use authority::AuthorityRepairStream;
+pub use budget::ConnectionBudget;
 pub use certificate::{CertificateError, CertificateSource, TlsMode};
 pub use expiry::ServedCertificate;
 pub use ledgermq_peers::delegate_writes;

@@ -22,14 +22,18 @@ pub(crate) const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
 pub(crate) const ACCEPT_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Descriptors kept free for segments, sled and peers when connections are derived from the
-/// process's limit.
-const DESCRIPTORS_RESERVED: u64 = 2048;
+/// Descriptors that clients leave for segments, sled, peers and the monitoring port.
+pub(crate) const DESCRIPTORS_RESERVED: u64 = 2048;
+
+/// A port that refuses connections warns at most this often.
+pub(crate) const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerLimits {
     /// Connections on the port, including those still in their handshake.
     pub connections_max: usize,
+    /// What the warning advises when `connections_max` is reached.
+    pub remedy: &'static str,
     /// Connections before the end of their handshake (TLS and HTTP/2 preface).
     pub handshakes_max: usize,
     /// From accept to the complete HTTP/2 preface.
@@ -42,42 +46,10 @@ impl Default for ListenerLimits {
     fn default() -> Self {
         Self {
             connections_max: 20_000,
+            remedy: "spread the clients over more nodes, or let them share connections",
             handshakes_max: 1024,
             handshake_deadline: Duration::from_secs(5),
             certificate_check_interval: ledgermq_peers::files::CHECK_INTERVAL,
         }
-    }
-}
-
-impl ListenerLimits {
-    /// These limits for each of `ports`, with `connections_max` cut so that full ports leave descriptors for
-    /// the files and peers of a process that may open `open_files`: a broker must never fail a segment
-    /// because of its clients.
-    #[must_use]
-    pub fn within_open_files(mut self, open_files: u64, ports: usize) -> Self {
-        let for_clients = if open_files > 2 * DESCRIPTORS_RESERVED {
-            open_files - DESCRIPTORS_RESERVED
-        } else {
-            open_files / 2
-        };
-        let for_clients = usize::try_from(for_clients).unwrap_or(usize::MAX) / ports.max(1);
-        self.connections_max = self.connections_max.min(for_clients).max(1);
-        self.handshakes_max = self.handshakes_max.min(self.connections_max);
-        self
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connections_never_take_the_descriptors_of_the_log() {
-        let limits = ListenerLimits::default();
-        assert_eq!(limits.clone().within_open_files(1 << 20, 1).connections_max, 20_000);
-        assert_eq!(limits.clone().within_open_files(20_000, 1).connections_max, 17_952);
-        assert_eq!(limits.clone().within_open_files(20_000, 4).connections_max, 4_488);
-        let small = limits.within_open_files(1024, 1);
-        assert_eq!((small.connections_max, small.handshakes_max), (512, 512));
     }
 }

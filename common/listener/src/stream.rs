@@ -11,12 +11,12 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::server::Connected;
 
+use crate::budget::Slot;
 use crate::admission::Certified;
 use crate::authority::AuthorityRepairStream;
 
@@ -33,7 +33,7 @@ pub struct ClientStream {
     /// Tells those who hold the info that the connection has ended.
     _ends: DropGuard,
     /// The connection counts against the port's limit for as long as this lives.
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 /// Found in the extensions of each request.
@@ -68,7 +68,7 @@ impl ClientStream {
         io: AuthorityRepairStream<Transport>,
         info: ClientConnectInfo,
         certified: Option<Arc<Certified>>,
-        slot: OwnedSemaphorePermit,
+        slot: Slot,
     ) -> Self {
         let ends = info.ended.clone().drop_guard();
         Self { io, info, certified, resets_when_killed: false, written_bytes: None, _ends: ends, _slot: slot }

@@ -206,6 +206,14 @@ metrics! {
         counter ledgermq_quota_paced_seconds_total(rule) "Total delay of these requests."
         counter ledgermq_quota_rejected_total(rule) "Sends that the rule rejected."
     }
+    "Ports (brokers, name servers and gateways)" {
+        gauge ledgermq_port_connections(port)
+            "Open connections, by the key of the port in `[listen]`."
+        gauge ledgermq_port_connections_max()
+            "Connections that the limit on open files allows on all client ports together."
+        counter ledgermq_port_connections_refused_total(port, limit)
+            "Connections that were reset at a limit: `port` or `open_files`."
+    }
     "TLS (brokers and name servers)" {
         gauge ledgermq_peer_connections(security) "Connections that this node has opened to other nodes."
         counter ledgermq_peer_handshakes_failed_total(reason) "Failed TLS handshakes between this node and other nodes."

@@ -37,6 +37,7 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     out.value(metrics::ledgermq_gateway_holds_address, u8::from(shared.is_open.load(Relaxed)));
     out.value(metrics::ledgermq_gateway_moves_total, shared.moves.load(Relaxed));
     out.value(metrics::ledgermq_gateway_abandoned_total, shared.abandoned.load(Relaxed));
+    shared.budget.expose(&mut out);
     let mut family = out.family(metrics::ledgermq_gateway_broker_serving);
     for brokers in &shared.services {
         for (number, broker) in brokers.service.brokers.iter().enumerate() {

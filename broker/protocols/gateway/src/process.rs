@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use ledgermq_listener::{
-    BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit,
+    BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode, ConnectionBudget,
 };
 use ledgermq_peers::files::CHECK_INTERVAL;
 use ledgermq_peers::{PeerTls, PeerTlsError};
@@ -46,7 +46,7 @@ pub(crate) struct Shared {
     pub services: Vec<Arc<Brokers>>,
     pub nodes: Arc<PeerTls>,
     tls: TlsMode,
-    limits: ListenerLimits,
+    pub budget: ConnectionBudget,
     pub connections: Mutex<Connections>,
     /// Whether the client ports are open.
     pub is_open: AtomicBool,
@@ -99,7 +99,7 @@ impl Shared {
     }
 
     pub fn bind(&self, key: &'static str, address: SocketAddr) -> Result<ClientListener, StartError> {
-        ClientListener::bind(address, self.tls.clone(), self.limits.clone()).map_err(|error| match error {
+        ClientListener::bind(address, self.tls.clone(), ListenerLimits::default()).map_err(|error| match error {
             BindError::Socket(error) => StartError::Port { key, address, reason: error.source.to_string() },
             BindError::Certificate(error) => StartError::Tls(error.to_string()),
         })
@@ -110,7 +110,8 @@ impl Shared {
         let mut listeners = Vec::new();
         for brokers in &self.services {
             for address in &brokers.service.listen {
-                listeners.push((Arc::clone(brokers), self.bind(brokers.service.key, *address)?));
+                let key = brokers.service.key;
+                listeners.push((Arc::clone(brokers), self.bind(key, *address)?.with_budget(&self.budget, key)));
             }
         }
         let ports = OpenPorts { closing: CancellationToken::new(), tasks: TaskTracker::new() };
@@ -148,13 +149,9 @@ impl Gateway {
             let nodes = PeerTls::load(&config.peer_tls)?;
             nodes.reset_on_close();
             let (tls, certificate_dir) = tls_mode(&config)?;
-            let open_files = raise_open_file_limit().unwrap_or_else(|error| {
-                tracing::warn!(%error, "failed to raise the open file limit");
-                1024
-            });
             // A client takes two descriptors: one for its own connection, and one for that to its broker.
-            let ports: usize = checked.services.iter().map(|service| service.listen.len()).sum();
-            let limits = ListenerLimits::default().within_open_files(open_files, 2 * ports);
+            let keys = Vec::from_iter(checked.services.iter().map(|service| service.key));
+            let budget = ConnectionBudget::of_process(&keys, 2).with_exempt("listen.peer");
             let http = TcpListener::bind(checked.http).await.map_err(|error| StartError::Port {
                 key: "listen.http",
                 address: checked.http,
@@ -166,7 +163,7 @@ impl Gateway {
                 services: services.map(|(number, service)| Arc::new(Brokers::new(service, number))).collect(),
                 nodes,
                 tls,
-                limits,
+                budget,
                 connections: Mutex::default(),
                 is_open: AtomicBool::new(is_alone),
                 is_address_served: AtomicBool::new(is_alone),

@@ -96,6 +96,7 @@ pub fn expose(node: &Arc<Node>) -> String {
         }
     }
     expose_retention(node, &mut out);
+    node.connections().expose(&mut out);
     node.peer_tls().expose(&mut out);
     out.optional(metrics::ledgermq_client_certificate_expires_seconds, node.certificate().expires_s());
     out.value(metrics::ledgermq_access_refused_total, node.refused_for_access());

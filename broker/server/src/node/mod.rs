@@ -30,7 +30,7 @@ use ledgermq_edge::policy::quotas::Quotas;
 use ledgermq_edge::policy::users::guard::Health;
 use ledgermq_edge::routing::drain::Drain;
 use ledgermq_edge::routing::forward::identity::ClusterIdentity;
-use ledgermq_listener::{Admission, ServedCertificate};
+use ledgermq_listener::{Admission, ConnectionBudget, ServedCertificate};
 use ledgermq_peers::PeerTls;
 use ledgermq_remoting_front::Counters;
 use parking_lot::Mutex;
@@ -68,6 +68,7 @@ pub struct Node {
     peer_tls: Arc<PeerTls>,
     certificate: ServedCertificate,
     admission: Arc<Admission>,
+    connections: ConnectionBudget,
     stopping: watch::Receiver<bool>,
     drain: Arc<Drain>,
     remoting_counters: Arc<Counters>,
@@ -80,7 +81,7 @@ impl Node {
     pub(crate) fn new(
         shared: &Shared,
         executor: Arc<Executor>,
-        (certificate, admission): (ServedCertificate, Arc<Admission>),
+        (certificate, admission, connections): (ServedCertificate, Arc<Admission>, ConnectionBudget),
         stopping: watch::Receiver<bool>,
         drain: Arc<Drain>,
     ) -> Arc<Self> {
@@ -101,6 +102,7 @@ impl Node {
             peer_tls: Arc::clone(&shared.peer_tls),
             certificate,
             admission,
+            connections,
             stopping,
             drain,
             remoting_counters: Arc::default(),
@@ -251,6 +253,10 @@ impl Node {
     /// The state of the users, the issuers' keys and the revocation lists on this node.
     pub fn trust_statuses(&self) -> Vec<ledgermq_monitoring::trust::TrustStatus> {
         [self.executor.guard().trust_statuses(), self.admission.trust_statuses()].concat()
+    }
+
+    pub fn connections(&self) -> &ConnectionBudget {
+        &self.connections
     }
 
     /// The certificate of the client ports.

@@ -241,7 +241,7 @@ impl Broker {
         let certificate = ports.client.certificate();
         let (leaving, drain) = (signals.leaving.subscribe(), Arc::clone(edge.router().drain()));
         let node =
-            Node::new(&shared, Arc::clone(&executor), (certificate, Arc::clone(&admission)), leaving, drain);
+            Node::new(&shared, Arc::clone(&executor), (certificate, Arc::clone(&admission), ports.budget), leaving, drain);
 
         let mut tasks = JoinSet::new();
         tasks.spawn(spare_room.keep());

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ledgermq_listener::settings::PortName;
 use ledgermq_listener::{
-    Admission, CertificateSource, ClientListener, ListenerLimits, TlsMode, raise_open_file_limit,
+    Admission, CertificateSource, ClientListener, ConnectionBudget, ListenerLimits, TlsMode,
 };
 use ledgermq_peers::PeerTls;
 use tokio::net::TcpListener;
@@ -40,6 +40,7 @@ pub struct Ports {
     pub web: Option<ClientListener>,
     pub kafka: Option<ClientListener>,
     pub mqtt: Option<ClientListener>,
+    pub budget: ConnectionBudget,
 }
 
 pub async fn bind(
@@ -50,20 +51,17 @@ pub async fn bind(
     raft: &RaftRuntime,
 ) -> Result<Ports, StartError> {
     let wanted = remoting::wanted(config);
-    let open_files = raise_open_file_limit().unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to raise the limit on open files");
-        1024
-    });
     let web = Some(&config.listen.web).filter(|address| !address.is_empty());
     let kafka = Some(&config.listen.kafka).filter(|address| !address.is_empty());
-    let optional = [web, kafka].iter().flatten().count();
     let mqtt = Some(&config.listen.mqtt).filter(|address| !address.is_empty());
-    // Devices are numerous, so their port gets two thirds of the descriptors and the others share the rest.
-    let shares = (1 + wanted.len() + optional) * if mqtt.is_some() { 3 } else { 1 };
-    let limits = ListenerLimits::default().within_open_files(open_files, shares);
-    let client = bind_client("listen.client", &config.listen.client, config, data_dir, &limits)?;
+    let optional = [web.and(Some("listen.web")), kafka.and(Some("listen.kafka")), mqtt.and(Some("listen.mqtt"))];
+    let keys = wanted.iter().map(|wanted| wanted.key).chain(optional.into_iter().flatten());
+    let budget = ConnectionBudget::of_process(&Vec::from_iter(keys.chain(["listen.client"])), 1);
+    let budget = budget.with_exempt("listen.peer");
+    let limits = ListenerLimits::default();
+    let client = bind_client("listen.client", &config.listen.client, config, data_dir, &limits, &budget)?;
     let remoting = wanted.into_iter().map(|wanted| {
-        let listener = bind_client(wanted.key, &wanted.address, config, data_dir, &limits)?;
+        let listener = bind_client(wanted.key, &wanted.address, config, data_dir, &limits, &budget)?;
         // Gateways authenticate as nodes.
         Ok((
             wanted.port,
@@ -72,35 +70,37 @@ pub async fn bind(
     });
     let remoting = remoting.collect::<Result<Vec<_>, StartError>>()?;
     let web = web.map(|address| {
-        let listener = bind_client("listen.web", address, config, data_dir, &limits)?;
+        let listener = bind_client("listen.web", address, config, data_dir, &limits, &budget)?;
         listener.with_http1().map_err(|error| StartError::Tls(with_causes(&error)))
     });
     let web = web.transpose()?;
     // Kafka's clients allow 30 s for a connection, and a JVM that has just started can need much of it for TLS.
     let patient = ListenerLimits { handshake_deadline: Duration::from_secs(30), ..limits };
     let kafka =
-        kafka.map(|address| bind_client("listen.kafka", address, config, data_dir, &patient)).transpose()?;
-    let mqtt = mqtt.map(|address| bind_mqtt(address, config, data_dir, open_files)).transpose()?;
-    let peer = raft.within(|| bind_peer(&config.listen.peer, peer_tls))?;
+        kafka.map(|address| bind_client("listen.kafka", address, config, data_dir, &patient, &budget)).transpose()?;
+    let mqtt = mqtt.map(|address| bind_mqtt(address, config, data_dir, &budget)).transpose()?;
+    let peer = raft.within(|| bind_peer(&config.listen.peer, peer_tls))?.with_budget(&budget, "listen.peer");
     let http = bind_http(&config.listen.http).await?;
     let client = client.with_admission(admission, PortName::Client);
     let [web, kafka, mqtt] = [(web, PortName::Web), (kafka, PortName::Kafka), (mqtt, PortName::Mqtt)]
         .map(|(listener, name)| listener.map(|listener| listener.with_admission(admission, name)));
-    Ok(Ports { client, peer, http, remoting, web, kafka, mqtt })
+    Ok(Ports { client, peer, http, remoting, web, kafka, mqtt, budget })
 }
 
 fn bind_mqtt(
     address: &str,
     config: &BrokerConfig,
     data_dir: &DataDir,
-    open_files: u64,
+    budget: &ConnectionBudget,
 ) -> Result<ClientListener, StartError> {
-    let wanted =
-        ListenerLimits { connections_max: config.mqtt.connections_max as usize, ..ListenerLimits::default() };
-    let third = wanted.clone().within_open_files(open_files, 3);
-    let limits =
-        ListenerLimits { connections_max: wanted.connections_max.min(2 * third.connections_max), ..third };
-    let listener = bind_client("listen.mqtt", address, config, data_dir, &limits)?;
+    let (configured, two_thirds) = (config.mqtt.connections_max as usize, budget.connections_max() / 3 * 2);
+    let (connections_max, remedy) = if configured <= two_thirds {
+        (configured, "raise mqtt.connections_max, or spread the clients over more nodes")
+    } else {
+        (two_thirds.max(1), "raise the limit on open files (`ulimit -n`, or LimitNOFILE in systemd) and restart")
+    };
+    let limits = ListenerLimits { connections_max, remedy, ..ListenerLimits::default() };
+    let listener = bind_client("listen.mqtt", address, config, data_dir, &limits, budget)?;
     listener.with_protocols(&["mqtt", "http/1.1"]).map_err(|error| StartError::Tls(with_causes(&error)))
 }
 
@@ -110,6 +110,7 @@ fn bind_client(
     config: &BrokerConfig,
     data_dir: &DataDir,
     limits: &ListenerLimits,
+    budget: &ConnectionBudget,
 ) -> Result<ClientListener, StartError> {
     let socket = socket_address(key, address)?;
     let source = if config.tls.cert.is_empty() {
@@ -130,7 +131,8 @@ fn bind_client(
         TlsModeSetting::Permissive => TlsMode::Permissive(source),
         TlsModeSetting::Enforcing => TlsMode::Enforcing(source),
     };
-    ClientListener::bind(socket, mode, limits.clone()).map_err(|error| match error {
+    let bound = ClientListener::bind(socket, mode, limits.clone());
+    bound.map(|listener| listener.with_budget(budget, key)).map_err(|error| match error {
         ledgermq_listener::BindError::Certificate(error) => StartError::Tls(with_causes(&error)),
         ledgermq_listener::BindError::Socket(error) => {
             StartError::Port { key, address: address.to_owned(), reason: error.source.to_string() }

@@ -180,6 +180,29 @@ async fn stalling_clients_beyond_the_limit_make_room_for_working_ones() {
 }
 
 #[tokio::test]
+async fn ports_share_the_descriptors_and_a_full_one_leaves_the_other_open() {
+    let keys = ["listen.client", "listen.kafka"];
+    // Eight connections: one for each port, and six for either.
+    let budget = ledgermq_listener::ConnectionBudget::new(16, &keys, 1);
+    let mut held = Vec::new();
+    let ports = keys.map(|key| {
+        let any = "127.0.0.1:0".parse().unwrap();
+        let listener = ClientListener::bind(any, TlsMode::Disabled, ListenerLimits::default()).unwrap();
+        support::serve_on(listener.with_budget(&budget, key))
+    });
+    for (port, served) in ports.iter().zip([7, 1]) {
+        for _ in 0..served {
+            let mut io = connect(port.addr).await;
+            io.write_all(&[PREFACE_AND_SETTINGS, &raw_request("mq.example:1", 1)].concat()).await.unwrap();
+            assert!(is_answered(&mut io, 1).await);
+            held.push(io);
+        }
+        assert!(is_closed(&mut connect(port.addr).await).await);
+        assert_eq!(port.counters.refused_full.load(Ordering::Relaxed), 1);
+    }
+}
+
+#[tokio::test]
 async fn a_full_port_resets_the_next_client_and_takes_clients_again_when_one_leaves() {
     let limits = ListenerLimits { connections_max: 3, handshakes_max: 3, ..ListenerLimits::default() };
     let port = serve(TlsMode::Disabled, limits);

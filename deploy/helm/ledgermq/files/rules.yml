@@ -406,6 +406,15 @@ groups:
           description: "Clients that get their routes from this nameserver do not see all queues."
           runbook: "docs/operate/runbooks.md#ledgermqnameserverincomplete"
 
+      - alert: LedgerMQConnectionsRefused
+        expr: increase(ledgermq_port_connections_refused_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "the {{ $labels.port }} port of {{ $labels.instance }} refuses connections"
+          description: "Clients cannot connect to this node. Its log names the limit and how to raise it."
+          runbook: "docs/operate/runbooks.md#ledgermqconnectionsrefused"
+
       - alert: LedgerMQClientCertificateExpires
         expr: ledgermq_client_certificate_expires_seconds - time() < 14 * 86400
         labels:

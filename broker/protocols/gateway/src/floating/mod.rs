@@ -80,6 +80,7 @@ impl Member {
     ) -> Result<Self, StartError> {
         // The port first: a second process must fail before it removes the address of the first.
         let listener = ClientListener::for_nodes(peer, Arc::clone(&shared.nodes), ListenerLimits::default());
+        let listener = listener.map(|listener| listener.with_budget(&shared.budget, "listen.peer"));
         let listener = listener.map_err(|error| StartError::Port {
             key: "listen.peer",
             address: peer,
