@@ -26,8 +26,8 @@ use ledgermq_grpc::route::AdvertisedAddress;
 use ledgermq_grpc::{Front, FrontConfig};
 use ledgermq_listener::settings::PortName;
 use ledgermq_listener::{
-    Admission, AdmissionError, BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode,
-    ConnectionBudget,
+    Admission, AdmissionError, BindError, CertificateSource, ClientListener, ConnectionBudget,
+    ListenerLimits, TlsMode,
 };
 use ledgermq_peers::files::CHECK_INTERVAL;
 use ledgermq_peers::{PeerTls, PeerTlsError, PeerTlsMode};

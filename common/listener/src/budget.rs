@@ -161,7 +161,10 @@ impl PortShare {
         *warned_at = Some(now);
         let why = match full {
             Full::Port => {
-                format!("it has reached its limit of {} connections; {}", limits.connections_max, limits.remedy)
+                format!(
+                    "it has reached its limit of {} connections; {}",
+                    limits.connections_max, limits.remedy
+                )
             }
             Full::OpenFiles => format!(
                 "it has {} connections, and the limit of {} open files allows no more; raise that limit \

@@ -10,9 +10,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use crate::budget::Slot;
 use crate::admission::{Certified, Gate};
 use crate::authority::AuthorityRepairStream;
+use crate::budget::Slot;
 use crate::limits::{TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL, TCP_KEEPALIVE_PROBES};
 use crate::proxy::{ProxyError, read_header};
 use crate::server_name::Hello;

@@ -16,9 +16,9 @@ use tokio_util::either::Either;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::server::Connected;
 
-use crate::budget::Slot;
 use crate::admission::Certified;
 use crate::authority::AuthorityRepairStream;
+use crate::budget::Slot;
 
 const TRACKED_UNSENT_BYTES_MAX: u32 = 256 * 1024;
 

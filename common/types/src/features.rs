@@ -169,6 +169,9 @@ pub const CUTS: FeatureLevel = FeatureLevel::new(4);
 /// (`broker/state/src/kafka/coordinator.rs`).
 pub const TRANSACTION_EPOCHS: FeatureLevel = FeatureLevel::new(4);
 
+/// The home group takes its steps of a transaction in one entry (`broker/state/src/kafka/merged_steps.rs`).
+pub const MERGED_TRANSACTION_STEPS: FeatureLevel = FeatureLevel::new(5);
+
 /// `retention.bytes` takes effect when it is set, and a topic that is created by its partitions has a default retention
 /// of a week (`common/types/src/topic_config.rs`).
 pub const PARTITION_RETENTION: FeatureLevel = FeatureLevel::new(4);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use ledgermq_listener::{
-    BindError, CertificateSource, ClientListener, ListenerLimits, TlsMode, ConnectionBudget,
+    BindError, CertificateSource, ClientListener, ConnectionBudget, ListenerLimits, TlsMode,
 };
 use ledgermq_peers::files::CHECK_INTERVAL;
 use ledgermq_peers::{PeerTls, PeerTlsError};
@@ -99,10 +99,14 @@ impl Shared {
     }
 
     pub fn bind(&self, key: &'static str, address: SocketAddr) -> Result<ClientListener, StartError> {
-        ClientListener::bind(address, self.tls.clone(), ListenerLimits::default()).map_err(|error| match error {
-            BindError::Socket(error) => StartError::Port { key, address, reason: error.source.to_string() },
-            BindError::Certificate(error) => StartError::Tls(error.to_string()),
-        })
+        ClientListener::bind(address, self.tls.clone(), ListenerLimits::default()).map_err(
+            |error| match error {
+                BindError::Socket(error) => {
+                    StartError::Port { key, address, reason: error.source.to_string() }
+                }
+                BindError::Certificate(error) => StartError::Tls(error.to_string()),
+            },
+        )
     }
 
     /// Opens all client ports, or none.
@@ -111,7 +115,8 @@ impl Shared {
         for brokers in &self.services {
             for address in &brokers.service.listen {
                 let key = brokers.service.key;
-                listeners.push((Arc::clone(brokers), self.bind(key, *address)?.with_budget(&self.budget, key)));
+                listeners
+                    .push((Arc::clone(brokers), self.bind(key, *address)?.with_budget(&self.budget, key)));
             }
         }
         let ports = OpenPorts { closing: CancellationToken::new(), tasks: TaskTracker::new() };

@@ -5,9 +5,10 @@ use std::ops::Range;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{GroupId, PhysicalOffset, QueueId};
-use ledgermq_state::command::Relocated;
+use ledgermq_state::command::{DecideAndFinish, Relocated};
 use ledgermq_state::{
-    Answer, AppendBatches, BatchRecord, BrokerState, Command, RelocateQueue, StoredMessage, TopicId,
+    Answer, AppendBatches, BatchRecord, BrokerState, Command, CoordinatorOutcome, RelocateQueue,
+    StoredMessage, TopicId,
 };
 
 use super::messages::{Found, Status};
@@ -108,40 +109,82 @@ impl Seen {
     }
 }
 
-/// The transactional batches that have no outcome yet, with the serial number of their transaction, by producer.
+/// The last transaction of each producer.
 #[derive(Default)]
-pub(super) struct OpenBatches(BTreeMap<u64, (u64, Vec<PhysicalOffset>)>);
+pub(super) struct OpenBatches(BTreeMap<u64, Transaction>);
+
+#[derive(Default)]
+struct Transaction {
+    /// Steps with a lower serial number are late copies.
+    serial: u64,
+    epoch: u16,
+    /// Those without markers of their own entry.
+    batches: Vec<PhysicalOffset>,
+    /// A merged decision has given the batches an outcome. Markers correct it if it was taken without the state.
+    is_decided: bool,
+}
+
+impl Transaction {
+    fn leave_decided(&mut self) {
+        if self.is_decided {
+            *self = Self { serial: self.serial + 1, ..Self::default() };
+        }
+    }
+
+    fn outcomes(&self, is_commit: bool) -> impl Iterator<Item = (PhysicalOffset, Status)> {
+        let status = if is_commit { Status::HalfCommitted } else { Status::HalfRolledBack };
+        self.batches.iter().map(move |at| (*at, status))
+    }
+}
 
 impl OpenBatches {
+    /// There is no `answer` if the state could not be replayed.
     pub(super) fn follow(
         &mut self,
         command: &Command,
+        answer: Option<&Answer>,
         payload_at: PhysicalOffset,
         outcomes: &mut BTreeMap<PhysicalOffset, Status>,
     ) {
-        match command {
-            Command::BeginTransaction(begin) => {
-                let (serial, batches) = self.0.entry(begin.producer.producer).or_default();
-                if batches.is_empty() {
-                    *serial = begin.serial.max(*serial);
+        match (command, answer) {
+            (_, Some(Answer::Refused(_) | Answer::Coordinated(CoordinatorOutcome::Rejected(_)))) => {}
+            (Command::BeginTransaction(begin), _)
+            | (Command::ExtendAndBegin(_), Some(Answer::Coordinated(CoordinatorOutcome::Extended(begin)))) => {
+                let last = self.0.entry(begin.producer.producer).or_default();
+                if begin.serial > last.serial {
+                    last.leave_decided();
+                }
+                if last.batches.is_empty() {
+                    last.serial = begin.serial.max(last.serial);
                 }
             }
-            Command::AppendBatches(append) => {
+            (Command::AppendBatches(append), _) => {
                 for (_, record, record_at) in append.positioned() {
                     let header = record.batch.header();
                     if header.is_transactional {
-                        let (_, batches) = self.0.entry(header.producer.id.cast_unsigned()).or_default();
-                        batches.push(PhysicalOffset(payload_at.get() + record_at));
+                        let last = self.0.entry(header.producer.id.cast_unsigned()).or_default();
+                        last.leave_decided();
+                        // A fenced producer's batch is in the log too.
+                        last.epoch = last.epoch.max(header.producer.epoch.cast_unsigned());
+                        last.batches.push(PhysicalOffset(payload_at.get() + record_at));
                     }
                 }
             }
-            Command::WriteMarkers(marker) => {
-                let open =
-                    self.0.get_mut(&marker.producer.producer).filter(|(serial, _)| *serial <= marker.serial);
-                let status = if marker.is_commit { Status::HalfCommitted } else { Status::HalfRolledBack };
-                outcomes.extend(
-                    open.into_iter().flat_map(|(_, batches)| batches.drain(..)).map(|at| (at, status)),
-                );
+            (Command::WriteMarkers(marker), _) => {
+                let last = self.0.get_mut(&marker.producer.producer);
+                if let Some(last) = last.filter(|last| last.serial <= marker.serial) {
+                    outcomes.extend(last.outcomes(marker.is_commit));
+                    *last = Transaction { serial: marker.serial + 1, ..Transaction::default() };
+                }
+            }
+            (Command::DecideAndFinish(DecideAndFinish { decide, .. }), _) => {
+                let Some(last) = self.0.get_mut(&decide.producer.producer) else { return };
+                let is_current = last.epoch == decide.producer.epoch
+                    && (decide.serial == 0 || decide.serial >= last.serial);
+                if !last.is_decided && !last.batches.is_empty() && (answer.is_some() || is_current) {
+                    outcomes.extend(last.outcomes(decide.is_commit));
+                    (last.serial, last.is_decided) = (last.serial.max(decide.serial), true);
+                }
             }
             _ => {}
         }

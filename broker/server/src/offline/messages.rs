@@ -112,6 +112,7 @@ pub fn export(
                     | Command::PublishRolledBack(_)
                     | Command::RecallTimer(_)
                     | Command::WriteMarkers(_)
+                    | Command::DecideAndFinish(_)
             )
         });
     })?;
@@ -303,7 +304,7 @@ fn outcomes(log: &StoppedLog) -> Result<BTreeMap<PhysicalOffset, Status>, Offlin
     let mut open_batches = OpenBatches::default();
     for step in log.walk() {
         let Some(Replayed { entry, command, answer, .. }) = reader.replay(step?)? else { continue };
-        open_batches.follow(&command, entry.payload_at, &mut outcomes);
+        open_batches.follow(&command, answer.as_ref(), entry.payload_at, &mut outcomes);
         for (position, step) in command.steps().iter().enumerate() {
             let answer = match &answer {
                 Some(Answer::Steps(answers)) => answers.get(position),

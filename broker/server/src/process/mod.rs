@@ -240,8 +240,13 @@ impl Broker {
         let front = Front::new(front_config, edge.clone());
         let certificate = ports.client.certificate();
         let (leaving, drain) = (signals.leaving.subscribe(), Arc::clone(edge.router().drain()));
-        let node =
-            Node::new(&shared, Arc::clone(&executor), (certificate, Arc::clone(&admission), ports.budget), leaving, drain);
+        let node = Node::new(
+            &shared,
+            Arc::clone(&executor),
+            (certificate, Arc::clone(&admission), ports.budget),
+            leaving,
+            drain,
+        );
 
         let mut tasks = JoinSet::new();
         tasks.spawn(spare_room.keep());

@@ -54,7 +54,8 @@ pub async fn bind(
     let web = Some(&config.listen.web).filter(|address| !address.is_empty());
     let kafka = Some(&config.listen.kafka).filter(|address| !address.is_empty());
     let mqtt = Some(&config.listen.mqtt).filter(|address| !address.is_empty());
-    let optional = [web.and(Some("listen.web")), kafka.and(Some("listen.kafka")), mqtt.and(Some("listen.mqtt"))];
+    let optional =
+        [web.and(Some("listen.web")), kafka.and(Some("listen.kafka")), mqtt.and(Some("listen.mqtt"))];
     let keys = wanted.iter().map(|wanted| wanted.key).chain(optional.into_iter().flatten());
     let budget = ConnectionBudget::of_process(&Vec::from_iter(keys.chain(["listen.client"])), 1);
     let budget = budget.with_exempt("listen.peer");
@@ -76,8 +77,9 @@ pub async fn bind(
     let web = web.transpose()?;
     // Kafka's clients allow 30 s for a connection, and a JVM that has just started can need much of it for TLS.
     let patient = ListenerLimits { handshake_deadline: Duration::from_secs(30), ..limits };
-    let kafka =
-        kafka.map(|address| bind_client("listen.kafka", address, config, data_dir, &patient, &budget)).transpose()?;
+    let kafka = kafka
+        .map(|address| bind_client("listen.kafka", address, config, data_dir, &patient, &budget))
+        .transpose()?;
     let mqtt = mqtt.map(|address| bind_mqtt(address, config, data_dir, &budget)).transpose()?;
     let peer = raft.within(|| bind_peer(&config.listen.peer, peer_tls))?.with_budget(&budget, "listen.peer");
     let http = bind_http(&config.listen.http).await?;
@@ -97,7 +99,10 @@ fn bind_mqtt(
     let (connections_max, remedy) = if configured <= two_thirds {
         (configured, "raise mqtt.connections_max, or spread the clients over more nodes")
     } else {
-        (two_thirds.max(1), "raise the limit on open files (`ulimit -n`, or LimitNOFILE in systemd) and restart")
+        (
+            two_thirds.max(1),
+            "raise the limit on open files (`ulimit -n`, or LimitNOFILE in systemd) and restart",
+        )
     };
     let limits = ListenerLimits { connections_max, remedy, ..ListenerLimits::default() };
     let listener = bind_client("listen.mqtt", address, config, data_dir, &limits, budget)?;

@@ -60,7 +60,8 @@ pub use crate::kafka::commands::partition_groups::{
     MemberRef, Opaque, PartitionOffset, RequestId, TimeOutRebalance,
 };
 pub use crate::kafka::commands::transactions::{
-    AddTransactionOffsets, DecideTransaction, ExtendTransaction, InitProducer, TransactionSerial,
+    AddTransactionOffsets, DecideAndFinish, DecideTransaction, ExtendTransaction, InitProducer,
+    TransactionSerial,
 };
 pub use crate::kernel::commands::feature_level::RaiseFeatureLevel;
 pub use crate::kernel::commands::history::{BeginHistory, RecordCut};

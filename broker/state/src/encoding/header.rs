@@ -109,6 +109,8 @@ macro_rules! command_table {
             244 BeginTransaction(BeginTransaction) since PRODUCERS,
             245 WriteMarkers(Marker) since PRODUCERS,
             246 EndEpoch(DecideTransaction) since TRANSACTION_EPOCHS,
+            225 ExtendAndBegin(ExtendTransaction) since MERGED_TRANSACTION_STEPS,
+            237 DecideAndFinish(DecideAndFinish) since MERGED_TRANSACTION_STEPS,
             247 BeginHistory(BeginHistory) since HISTORIES,
             248 FollowHistory(FollowHistory) since HISTORIES,
             249 RecordCut(RecordCut) since CUTS,

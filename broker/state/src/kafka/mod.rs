@@ -8,10 +8,13 @@
 //! 3. `DecideTransaction`, `EndEpoch`, `TimeOutTransaction` or `InitProducer` in the home records the outcome.
 //! 4. `WriteMarkers` in each participant appends a marker to every queue that has a batch of the transaction.
 //! 5. `CompleteTransaction` in the home commits the transaction's consumer offsets, and allows the next one.
+//!
+//! The home takes [several of them in one entry](merged_steps) where it can.
 
 pub(crate) mod commands;
 pub(crate) mod coordinator;
 mod histories;
+mod merged_steps;
 pub(crate) mod partition_groups;
 pub(crate) mod transaction_queries;
 

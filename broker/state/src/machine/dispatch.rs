@@ -191,6 +191,11 @@ dispatch! {
         coordinated(self.kafka.decide_transaction(&mut self.kernel, &body));
     EndEpoch(body) -> Coordinated(CoordinatorOutcome) =
         coordinated(self.kafka.end_epoch(&mut self.kernel, &body));
+    ExtendAndBegin(body) -> Coordinated(CoordinatorOutcome) =
+        coordinated(self.kafka.extend_and_begin(&mut self.kernel, &mut self.batches, body));
+    DecideAndFinish(body) -> Coordinated(CoordinatorOutcome) = coordinated(
+        self.kafka.decide_and_finish(&mut self.kernel, &mut self.batches, &self.directory, &body, effects),
+    );
     TimeOutTransaction(body) -> Coordinated(CoordinatorOutcome) =
         Ok(self.kafka.time_out_transaction(&mut self.kernel, body.serial));
     CompleteTransaction(body) -> Coordinated(CoordinatorOutcome) =

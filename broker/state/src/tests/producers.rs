@@ -9,8 +9,8 @@ use crate::answer::BatchRefusal;
 use crate::batches::HasBatches as _;
 use crate::command::{
     AddTransactionOffsets, AppendBatches, BatchRecord, BatchSource, BeginTransaction, CatalogChange,
-    CatalogEntry, ChangeCatalog, DecideTransaction, ExtendTransaction, InitProducer, Marker, ProducerEpoch,
-    TransactionSerial,
+    CatalogEntry, ChangeCatalog, DecideAndFinish, DecideTransaction, ExtendTransaction, InitProducer, Marker,
+    ProducerEpoch, TransactionSerial,
 };
 use crate::storage::HasStorage as _;
 
@@ -72,6 +72,23 @@ fn decide(name: &str, begun: BeginTransaction, is_commit: bool) -> Command {
     })
 }
 
+/// The command that also takes the further steps of the participant `home`.
+fn merged(command: Command, home: &str) -> Command {
+    let finish = |decide, ends_epoch| {
+        Command::DecideAndFinish(DecideAndFinish { decide, ends_epoch, home: home.to_owned() })
+    };
+    match command {
+        Command::ExtendTransaction(extend) => Command::ExtendAndBegin(extend),
+        Command::DecideTransaction(decide) => finish(decide, false),
+        Command::EndEpoch(decide) => finish(decide, true),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn end_epoch(name: &str, producer: ProducerEpoch, is_commit: bool) -> Command {
+    Command::EndEpoch(DecideTransaction { transactional_id: name.to_owned(), producer, serial: 0, is_commit })
+}
+
 fn add_offset(name: &str, begun: BeginTransaction, topic: CatalogId, offset: u8) -> Command {
     Command::AddTransactionOffsets(AddTransactionOffsets {
         transactional_id: name.to_owned(),
@@ -106,6 +123,9 @@ pub(super) fn random_command(state: &BrokerState, name: u8, action: u8, topic: u
         5 => Command::TimeOutTransaction(TransactionSerial { serial }),
         6 => Command::WriteMarkers(Marker { producer, serial, is_commit }),
         7 => Command::CompleteTransaction(TransactionSerial { serial }),
+        12 => merged(extend(&name, producer, number.into()), "g"),
+        13 => merged(decide(&name, begun, is_commit), if number < 200 { "g" } else { "other" }),
+        14 => merged(end_epoch(&name, producer, is_commit), "g"),
         _ => {
             let mut active = state.active_producers(TopicId(topic), QueueId(0), 10).into_iter();
             let next = active.find(|of| of.producer == producer).map_or(0, |of| of.last_sequence + 1);
@@ -413,6 +433,68 @@ fn after_a_restore_an_orphan_is_aborted_and_a_reused_epoch_is_no_duplicate() {
     group.0.propose(&Command::WriteMarkers(abort));
     group.0.propose(&next);
     assert_eq!(group.write(producer, 0), Ok((2, false)));
+}
+
+impl Producers {
+    fn extend_and_begin(&mut self, command: Command) -> BeginTransaction {
+        match self.coordinate(&merged(command, "g")) {
+            CoordinatorOutcome::Extended(begun) => begun,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn merged_steps_end_a_transaction_in_one_entry_and_late_copies_change_nothing() {
+    let mut group = Producers::new();
+    let producer = group.init("id");
+    let first = group.extend_and_begin(extend("id", producer, 1));
+    group.write(producer, 0).unwrap();
+    assert!(group.visible().is_empty());
+    let commit = merged(decide("id", first, true), "g");
+    for _ in 0..2 {
+        assert_eq!(group.coordinate(&commit), CoordinatorOutcome::Done);
+        assert_eq!((group.visible(), group.0.state.is_transaction_live(first.serial)), (vec![0], false));
+    }
+
+    group.extend_and_begin(extend("id", producer, 1));
+    group.write(producer, 1).unwrap();
+    assert_eq!(group.rejection(&commit), ProducerRejection::Superseded);
+    let next = ProducerEpoch { epoch: 1, ..producer };
+    for _ in 0..2 {
+        let ended = group.coordinate(&merged(end_epoch("id", producer, false), "g"));
+        assert_eq!(ended, CoordinatorOutcome::Initialized { producer: next, previous: None });
+    }
+    assert_eq!(group.write(producer, 2), Err(SequenceRefusal::StaleEpoch { current: 1 }));
+    assert_eq!(group.rejection(&merged(extend("id", producer, 1), "g")), ProducerRejection::Fenced);
+    assert_eq!((group.visible(), aborted_below(&group.0.state, 9).len()), (vec![0], 1));
+}
+
+#[test]
+fn a_merged_decision_waits_for_other_participants_and_for_the_abort_of_an_orphan() {
+    let mut group = Producers::new();
+    let producer = group.init("id");
+    let Command::ExtendTransaction(mut both) = extend("id", producer, 1) else { unreachable!() };
+    both.participants.insert("far".to_owned());
+    let begun = group.extend_and_begin(Command::ExtendTransaction(both));
+    group.write(producer, 0).unwrap();
+    let left = |marker, participant: &str| {
+        CoordinatorOutcome::Decided(DecidedTransaction { marker, participants: vec![participant.to_owned()] })
+    };
+    let marker = Marker { producer, serial: begun.serial, is_commit: true };
+    assert_eq!(group.coordinate(&merged(decide("id", begun, true), "g")), left(marker, "far"));
+    group.restore();
+    assert_eq!((group.visible(), group.0.state.is_transaction_live(begun.serial)), (vec![0], true));
+    group.finish(marker);
+
+    let producer = group.init("other");
+    group.0.propose(&Command::BeginTransaction(BeginTransaction { producer, serial: 1, ..begun }));
+    group.write(producer, 0).unwrap();
+    let begun = group.extend_and_begin(extend("other", producer, 1));
+    assert!(!group.0.state.has_begun_transaction(&begun));
+    let marker = Marker { producer, serial: begun.serial, is_commit: true };
+    assert_eq!(group.coordinate(&merged(decide("other", begun, true), "g")), left(marker, "g"));
+    assert_eq!(group.visible(), [0]);
 }
 
 #[test]

@@ -193,7 +193,7 @@ pub(super) fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
             .prop_map(|(which, topic, commit)| Step::End { which, topic, commit }),
         2 => (proptest::collection::vec((any::<usize>(), 0u32..4), 1..4), 0u64..40_000)
             .prop_map(|(checks, next_ms)| Step::CountChecks(checks, next_ms)),
-        24 => (0u8..2, 0u8..12, 1u32..3, any::<u8>())
+        30 => (0u8..2, 0u8..15, 1u32..3, any::<u8>())
             .prop_map(|(name, action, topic, number)| Step::Producer(name, action, topic, number)),
         1 => proptest::collection::vec((any::<usize>(), 0u32..4), 1..4).prop_map(Step::Park),
         4 => (any::<usize>(), any::<bool>()).prop_map(|(which, commit)| Step::Conflict(which, commit)),

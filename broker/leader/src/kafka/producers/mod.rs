@@ -6,11 +6,13 @@
 pub(crate) mod sweep;
 mod wire;
 
-use ledgermq_common::QueueId;
+use ledgermq_common::{QueueId, features};
 use ledgermq_edge::kafka::producers::{ListProducers, ProducerReply, ProducerRequest};
 use ledgermq_edge::request::{Code, GroupResponse, Refused, topic_not_found};
 use ledgermq_proto::forward as pb;
-use ledgermq_state::command::{Marker, TransactionSerial};
+use ledgermq_state::command::{
+    DecideAndFinish, DecideTransaction, ExtendTransaction, Marker, TransactionSerial,
+};
 use ledgermq_state::{CoordinatorOutcome, ParticipantOutcome, ProducerRejection, Typed};
 
 use crate::kernel::Kernel;
@@ -26,10 +28,10 @@ pub(crate) async fn execute(kernel: &Kernel, request: &ProducerRequest) -> Resul
     let reply = |reply| Ok(GroupResponse::Producer(reply));
     let command = match request {
         ProducerRequest::Init(init) => Typed::InitProducer(wire::read_init(init)?),
-        ProducerRequest::Extend(extend) => Typed::ExtendTransaction(wire::read_extend(extend)?),
+        ProducerRequest::Extend(extend) => extension(kernel, wire::read_extend(extend)?),
         ProducerRequest::AddOffsets(add) => Typed::AddTransactionOffsets(wire::read_add_offsets(add)?),
-        ProducerRequest::Decide(decide) => Typed::DecideTransaction(wire::read_decide(decide)?),
-        ProducerRequest::EndEpoch(decide) => Typed::EndEpoch(wire::read_decide(decide)?),
+        ProducerRequest::Decide(decide) => decision(kernel, wire::read_decide(decide)?, false),
+        ProducerRequest::EndEpoch(decide) => decision(kernel, wire::read_decide(decide)?, true),
         ProducerRequest::Complete(serial) => {
             Typed::CompleteTransaction(TransactionSerial { serial: *serial })
         }
@@ -52,7 +54,7 @@ pub(crate) async fn execute(kernel: &Kernel, request: &ProducerRequest) -> Resul
         ProducerRequest::ListProducers(list) => return reply(list_producers(kernel, list)?),
         ProducerRequest::Open(open) => {
             let begin = wire::read_open(open)?;
-            // Each further partition of a transaction repeats this step.
+            // Each further partition of a transaction repeats this step, and the home has usually taken it.
             if !kernel.state.has_begun_transaction(&begin) {
                 participate(kernel, Typed::BeginTransaction(begin)).await?;
             }
@@ -93,6 +95,28 @@ pub(crate) fn name_of(request: &ProducerRequest) -> &'static str {
         | ProducerRequest::Describe(_)
         | ProducerRequest::ListAfter(_)
         | ProducerRequest::ListProducers(_) => "describe_producers",
+    }
+}
+
+fn merges_steps(kernel: &Kernel) -> bool {
+    kernel.state.feature_level() >= features::MERGED_TRANSACTION_STEPS
+}
+
+fn extension(kernel: &Kernel, extend: ExtendTransaction) -> Typed<CoordinatorOutcome> {
+    if merges_steps(kernel) && extend.participants.contains(kernel.name.as_str()) {
+        Typed::ExtendAndBegin(extend)
+    } else {
+        Typed::ExtendTransaction(extend)
+    }
+}
+
+fn decision(kernel: &Kernel, decide: DecideTransaction, ends_epoch: bool) -> Typed<CoordinatorOutcome> {
+    if merges_steps(kernel) {
+        Typed::DecideAndFinish(DecideAndFinish { decide, ends_epoch, home: kernel.name.to_string() })
+    } else if ends_epoch {
+        Typed::EndEpoch(decide)
+    } else {
+        Typed::DecideTransaction(decide)
     }
 }
 

@@ -43,6 +43,12 @@ const OWN_EPOCH_SINCE_VERSION: i16 = 5;
 #[derive(Debug, Default)]
 pub(crate) struct LastTransaction(Mutex<Option<(ProducerEpoch, u64)>>);
 
+impl LastTransaction {
+    fn serial_of(&self, producer: ProducerEpoch) -> Option<u64> {
+        self.0.lock().filter(|(of, _)| *of == producer).map(|(_, serial)| serial)
+    }
+}
+
 pub(crate) async fn init_producer_id(call: &Call, request: InitProducerIdRequest) -> InitProducerIdResponse {
     match init(call, request).await {
         Ok(ProducerEpoch { producer, epoch }) => InitProducerIdResponse {
@@ -195,8 +201,7 @@ async fn serial_of(
     transactional_id: &str,
     producer: ProducerEpoch,
 ) -> Result<u64, ErrorCode> {
-    let last = *call.connection.last_transaction.0.lock();
-    if let Some((_, serial)) = last.filter(|(of, _)| *of == producer) {
+    if let Some(serial) = call.connection.last_transaction.serial_of(producer) {
         return Ok(serial);
     }
     let current = call.edge().kafka().transaction_serial(context, transactional_id).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ledgermq_edge::kafka::partition_groups::OFFSET_METADATA_BYTES_MAX;
-use ledgermq_edge::kafka::producers::AddTransactionOffsets;
+use ledgermq_edge::kafka::producers::{AddTransactionOffsets, ProducerError, ProducerRejection};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::CallContext;
 use ledgermq_kafka::{
@@ -74,13 +74,8 @@ async fn add(
     offsets: Vec<PartitionOffset>,
 ) -> Result<(), ErrorCode> {
     let producer = producer_of(request.producer_id, request.producer_epoch)?;
-    if call.version >= OWN_EPOCH_SINCE_VERSION {
-        let begun =
-            extend(call, context, &request.transactional_id, Ok(producer), Vec::new(), BTreeSet::new());
-        begun.await.map_err(without_fenced)?;
-    }
-    let add = AddTransactionOffsets {
-        serial: serial_of(call, context, &request.transactional_id, producer).await?,
+    let mut add = AddTransactionOffsets {
+        serial: 0,
         transactional_id: request.transactional_id,
         producer: Some(producer),
         group: request.group_id,
@@ -89,9 +84,23 @@ async fn add(
         instance_id: request.group_instance_id,
         offsets,
     };
-    call.edge()
-        .kafka()
-        .add_transaction_offsets(context, add)
-        .await
-        .map_err(|error| error_of(call, error, false))
+    let kafka = call.edge().kafka();
+    if call.version >= OWN_EPOCH_SINCE_VERSION {
+        // A batch has usually begun the transaction of this epoch, which saves a commit.
+        if let Some(serial) = call.connection.last_transaction.serial_of(producer) {
+            match kafka
+                .add_transaction_offsets(context, AddTransactionOffsets { serial, ..add.clone() })
+                .await
+            {
+                Err(ProducerError::Rejected(
+                    ProducerRejection::InvalidState | ProducerRejection::Superseded,
+                )) => {}
+                added => return added.map_err(|error| error_of(call, error, false)),
+            }
+        }
+        let begun = extend(call, context, &add.transactional_id, Ok(producer), Vec::new(), BTreeSet::new());
+        begun.await.map_err(without_fenced)?;
+    }
+    add.serial = serial_of(call, context, &add.transactional_id, producer).await?;
+    kafka.add_transaction_offsets(context, add).await.map_err(|error| error_of(call, error, false))
 }

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use ledgermq_broker::config::GroupEntry;
+use ledgermq_broker::offline::Source;
+use ledgermq_broker::offline::messages::{self, Status};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_kafka::*;
 use ledgermq_proto::rocketmq::{Code, Message, QueryOffsetPolicy};
@@ -11,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::client::{batch, fetch_request, produce_request, records_of, values};
 use super::groups::{GROUP, Member};
-use super::{Client, admin, number, start, start_with, web};
+use super::{Client, admin, metric, number, start, start_with, web};
 use crate::support::client::{Pull, Receive};
 use crate::support::{self, PATIENCE, eventually};
 
@@ -203,6 +205,51 @@ fn the_next_leader_commits_an_open_transaction_and_times_out_an_abandoned_one() 
     for partition in PARTITIONS {
         assert_eq!(hasty.write(&mut client, partition, 0, "late"), ErrorCode::INVALID_PRODUCER_EPOCH);
     }
+}
+
+#[test]
+fn a_transaction_within_the_home_group_takes_three_entries_and_an_export_has_its_outcome() {
+    let mut cluster = start(1, 1);
+    let node = &cluster.nodes[0];
+    let client = &mut Client::of(node);
+    client.create(TOPIC);
+    let teller = Teller::init(client, 600_000).unwrap();
+    // Background tasks write entries too, so the cheapest of several transactions counts.
+    let entries_of = |transact: &mut dyn FnMut(i32)| {
+        let last_index = || metric(node, "ledgermq_raft_last_index", "");
+        let entries = (0..4).map(|round| {
+            let before = last_index();
+            transact(round);
+            last_index() - before
+        });
+        entries.min()
+    };
+    let with_one_epoch = entries_of(&mut |round| {
+        assert_eq!(teller.add(client, &[0]), ErrorCode::NONE);
+        assert_eq!(teller.write(client, 0, round, "first"), ErrorCode::NONE);
+        assert_eq!(teller.end(client, round != 1), ErrorCode::NONE);
+    });
+    let mut teller = Teller::init(client, 600_000).unwrap();
+    let with_offsets = entries_of(&mut |round| {
+        assert_eq!(teller.produce(client, 12, 0, 0, "second"), ErrorCode::NONE);
+        assert_eq!(teller.commit_offset(client, round.into()), ErrorCode::NONE);
+        teller = teller.end_epoch(client, round != 3).unwrap();
+    });
+    assert_eq!((with_one_epoch, with_offsets), (Some(3), Some(4)));
+    assert_eq!(Member::at(Client::of(node)).committed(TOPIC, 0), 2);
+    assert_eq!(teller.produce(client, 12, 0, 0, "open"), ErrorCode::NONE);
+
+    cluster.nodes[0].shut_down();
+    let source = Source::of_node(&cluster.nodes[0].config, &[]).expect("a log");
+    let filter = messages::Filter { topics: vec![TOPIC.to_owned()], ..Default::default() };
+    let mut statuses = Vec::new();
+    let export = messages::export(&source.logs[0], &filter, |exported| {
+        statuses.push(exported.status);
+        Ok(())
+    });
+    export.expect("an export");
+    let (yes, no) = (Status::HalfCommitted, Status::HalfRolledBack);
+    assert_eq!(statuses, [yes, no, yes, yes, yes, yes, yes, no, Status::HalfOpen]);
 }
 
 fn bodies(messages: &[Message]) -> Vec<&[u8]> {

@@ -52,6 +52,16 @@ pub struct DecideTransaction {
     pub is_commit: bool,
 }
 
+/// Decides a transaction, and takes the further steps that need no other broker group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DecideAndFinish {
+    pub decide: DecideTransaction,
+    /// Whether the decision is that of `EndEpoch`.
+    pub ends_epoch: bool,
+    /// The name of this broker group among the participants.
+    pub home: String,
+}
+
 /// The body of `TimeOutTransaction` and `CompleteTransaction`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransactionSerial {
@@ -70,4 +80,5 @@ encoded_fields!(AddTransactionOffsets {
     offsets
 });
 encoded_fields!(DecideTransaction { transactional_id, producer, serial, is_commit });
+encoded_fields!(DecideAndFinish { decide, ends_epoch, home });
 encoded_fields!(TransactionSerial { serial });
