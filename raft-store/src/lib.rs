@@ -53,6 +53,7 @@ pub use group::{
     Timings,
 };
 pub use machine::{AnyAnswer, AppliedEntry, ApplyError, EntryId, RecoveredLog, SnapshotReader, StateMachine};
+pub use raft::control::ControlLinks;
 pub use raft::history::markers::{
     BOOTSTRAP_PERMIT, CONTESTED as CONTESTED_MARKER, DIVERGED as DIVERGED_MARKER,
 };

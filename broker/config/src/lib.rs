@@ -273,7 +273,9 @@ pub struct RaftSection {
     /// Number of threads dedicated to Raft, so that request load cannot delay heartbeats. 0 runs Raft on the
     /// worker threads.
     pub threads: usize,
-    /// With `threads = 1`, Raft's thread writes single small entries itself instead of waking the log's writer, while
+    /// With `threads = 1`, a node uses one Raft thread for each broker group that it hosts, up to half of its cores.
+    pub auto_threads: bool,
+    /// With a single Raft thread, that thread writes single small entries itself instead of waking the log's writer, while
     /// the disk is fast. Another thread takes over Raft if such a write lasts for more than 2 ms.
     pub inline_writes: bool,
 }
@@ -393,6 +395,7 @@ impl Default for RaftSection {
             election_timeout_min_ms: 250,
             election_timeout_max_ms: 400,
             threads: 1,
+            auto_threads: true,
             inline_writes: true,
         }
     }

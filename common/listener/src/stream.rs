@@ -84,6 +84,22 @@ impl ClientStream {
         self.io.has_preface()
     }
 
+    /// Waits for the path of the first HTTP/2 request, and consumes nothing. Call it before the first read.
+    pub async fn first_path(&mut self) -> Option<bytes::Bytes> {
+        self.io.receive_first_path().await
+    }
+
+    /// Lets `runtime` wait for the socket, instead of the runtime that accepted it.
+    pub fn move_to(&mut self, runtime: &tokio::runtime::Handle) -> io::Result<()> {
+        let _inside = runtime.enter();
+        let moved = TcpStream::from_std(self.socket().try_clone()?.into())?;
+        match self.io.get_mut() {
+            Transport::Left(tcp) => *tcp = moved,
+            Transport::Right(tls) => *tls.get_mut().0 = moved,
+        }
+        Ok(())
+    }
+
     pub fn info(&self) -> &ClientConnectInfo {
         &self.info
     }

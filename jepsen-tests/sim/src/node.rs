@@ -23,7 +23,8 @@ use ledgermq_raft_store::io::{Disk, SimulatedDisk};
 use ledgermq_raft_store::machine::RecoveredLog;
 use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{
-    AnyAnswer, AppliedEntry, ApplyError, EntryId, Group, PeerServer, SnapshotReader, StateMachine,
+    AnyAnswer, AppliedEntry, ApplyError, ControlLinks, EntryId, Group, PeerServer, SnapshotReader,
+    StateMachine,
 };
 use ledgermq_state::{Answer, BrokerState, CheckpointMode, KeptStore, Refusal, StateConfig};
 use parking_lot::Mutex;
@@ -336,6 +337,7 @@ impl Node {
             disk,
             writer: WriterSpawn::Task { latency: self.latency() },
             connect: Arc::new(SimConnect { network: self.network.clone(), host: host_name(self.index) }),
+            controls: ControlLinks::default(),
             proposers: None,
             seed: self.plan.seed ^ (life << 8) ^ self.index as u64,
         }

@@ -19,8 +19,8 @@ use ledgermq_raft_store::store::{
     EntryKind, Identity, LogStore, NewEntry, OpenError, StoreConfig, StoreFault, VoteRecord, WriterSpawn,
 };
 use ledgermq_raft_store::{
-    AnyAnswer, AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Retention, SnapshotReader,
-    StateMachine, Timings,
+    AnyAnswer, AppliedEntry, ApplyError, ControlLinks, EntryId, Environment, Group, GroupConfig, Retention,
+    SnapshotReader, StateMachine, Timings,
 };
 
 const DIRECTORY: &str = "/data/group-1";
@@ -378,6 +378,7 @@ fn hint_beyond_the_log() -> Result<(), String> {
                 disk: Arc::new(disk),
                 writer: WriterSpawn::Task { latency: Arc::new(|| Duration::ZERO) },
                 connect: Arc::new(Alone),
+                controls: ControlLinks::default(),
                 proposers: None,
                 seed: 1,
             };

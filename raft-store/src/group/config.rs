@@ -10,6 +10,7 @@ use ledgermq_peers::Connect;
 use tokio::runtime::Handle;
 
 use crate::io::Disk;
+use crate::raft::control::ControlLinks;
 use crate::store::{StoreConfig, WriterSpawn};
 
 const RPC_TIMEOUT_MS_MIN: u64 = 5_000;
@@ -159,6 +160,8 @@ pub struct Environment {
     pub writer: WriterSpawn,
     /// Dials peer ports.
     pub connect: Arc<dyn Connect>,
+    /// Shared by the groups of a process that use the same `connect`.
+    pub controls: ControlLinks,
     /// Where those who propose run, if that is not where the group does.
     pub proposers: Option<Handle>,
     /// Seeds the election jitter; give every replica another one.

@@ -20,7 +20,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep};
 
 use super::stalled_disk::DiskPatience;
 use crate::raft::network::Network;
@@ -67,11 +67,10 @@ impl Heartbeats {
 
     async fn tick(&self, due: &Notify, blocked_since: &Mutex<Option<Instant>>) {
         let mut metrics = self.raft.server_metrics();
-        let mut ticks = interval(self.interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (controls, served) = (&self.network.links.controls, &self.network.served);
+        let mut tick = std::pin::pin!(sleep(Duration::ZERO));
         let mut keepalives = FuturesUnordered::new();
         let mut leading = None;
-        let mut last_tick = None;
         loop {
             tokio::select! {
                 biased;
@@ -82,28 +81,29 @@ impl Heartbeats {
                     }
                     let was_leading = std::mem::replace(&mut leading, self.leading()).is_some();
                     if leading.is_some() && !was_leading {
-                        last_tick = None;
-                        ticks.reset_immediately();
+                        *served.last_tick.lock() = None;
+                        tick.as_mut().reset(Instant::now());
                     }
                 }
-                _ = ticks.tick() => {
+                () = &mut tick => {
+                    tick.as_mut().reset(controls.next_tick(self.interval));
                     leading = self.leading();
                     self.network.contact.sample();
                     let Some((vote, followers)) = &leading else {
                         if self.network.contact.sampled_silence().is_some_and(|silence| silence < 2 * self.interval) {
-                            ticks.reset_after(FOLLOWER_SAMPLE_INTERVALS * self.interval);
+                            tick.as_mut().reset(controls.next_tick(FOLLOWER_SAMPLE_INTERVALS * self.interval));
                         }
                         continue;
                     };
+                    let unserved: Vec<_> = followers.iter().filter(|(id, _)| !served.contains(**id)).collect();
+                    *served.last_tick.lock() = Some(Instant::now());
                     due.notify_one();
-                    let Some(since) = last_tick.replace(Instant::now()) else { continue };
                     let blocked_for = blocked_since.lock().map(|since| since.elapsed());
                     let is_stuck = blocked_for.is_some_and(|blocked| blocked > self.patience.of(&self.store));
                     if is_stuck || self.network.contact.has_given_up() {
                         continue;
                     }
-                    let unserved = followers.iter().filter(|(id, _)| !self.network.was_served(**id, since));
-                    keepalives.extend(unserved.map(|(id, node)| self.network.keepalive(*id, node, *vote)));
+                    keepalives.extend(unserved.into_iter().map(|(id, node)| self.network.keepalive(*id, node, *vote)));
                 }
                 Some(()) = keepalives.next() => {}
             }

@@ -64,7 +64,7 @@ use ledgermq_proto::raft::GroupIdentity;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::bootstrap::Bootstrap;
 use super::errors::ChangeMembersError;
@@ -294,9 +294,9 @@ impl Admission {
 
     /// The replica that answers at the node's address.
     async fn runs(&self, node: NodeId) -> Option<ReplicaId> {
-        let mut links = self.links.to_configured(node.get())?;
+        let links = self.links.to_configured(node.get())?;
         let question = Question::of_new(self.own).to_wire(self.own, node);
-        let answer = timeout(ASKED_BACK_WITHIN, links.control.join(question)).await.ok()?.ok()?;
+        let answer = timeout(ASKED_BACK_WITHIN, links.control.client().join(question)).await.ok()?.ok()?;
         Some(ReplicaId(answer.into_inner().replica))
     }
 
@@ -431,8 +431,8 @@ impl Peers {
 
     /// The error has a reason if the peer rejected the question.
     pub(super) async fn ask_one(&self, peer: NodeId, question: &Question) -> Result<Answer, Option<String>> {
-        let mut links = self.links.to_configured(peer.get()).ok_or(None)?;
-        match timeout(ANSWER_WITHIN, links.control.join(question.to_wire(self.own, peer))).await {
+        let links = self.links.to_configured(peer.get()).ok_or(None)?;
+        match timeout(ANSWER_WITHIN, links.control.client().join(question.to_wire(self.own, peer))).await {
             Ok(Ok(response)) => Answer::from_wire(response.into_inner()).ok_or(None),
             Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
                 Err(Some(status.message().to_owned()))
@@ -572,7 +572,9 @@ impl Joining {
             told_of_foreign.warn(&self.peers.own, foreign.as_deref().unwrap_or_default());
             self.history.set_rejection(rejection);
             self.history.set_foreign_members(foreign);
-            sleep(if is_settled { LEADER_ASKS_EVERY } else { ASK_EVERY }).await;
+            // The questions of all leaders of this node share their packets.
+            let next_round = self.peers.links.controls.next_tick(LEADER_ASKS_EVERY);
+            sleep_until(if is_settled { next_round } else { Instant::now() + ASK_EVERY }).await;
         }
     }
 

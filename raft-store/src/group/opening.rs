@@ -39,7 +39,7 @@ use crate::raft::history::markers::{CONTESTED, Markers};
 use crate::raft::links::Links;
 use crate::raft::log_storage::{LogStorage, PurgePermit};
 use crate::raft::membership::MembershipFile;
-use crate::raft::network::Network;
+use crate::raft::network::{Network, Served};
 use crate::raft::pace::Pace;
 use crate::raft::predecessor::PREDECESSOR;
 use crate::raft::server::{GroupPort, Raft};
@@ -155,7 +155,7 @@ pub(super) async fn open(
         builders: Arc::default(),
         replay_snapshot_at: Default::default(),
     };
-    let links = Arc::new(Links::new(Arc::clone(&environment.connect), options.configured.clone()));
+    let links = Arc::new(Links::new(&environment, options.configured.clone()));
     // The links keep the addresses of former members.
     links.set_members(config.members.clone());
     let rooms = Arc::new(PeerRooms::default());
@@ -172,7 +172,7 @@ pub(super) async fn open(
         rooms: Arc::clone(&rooms),
         pace: Arc::clone(&pace),
         contact: Arc::clone(&contact),
-        served: Arc::default(),
+        served: Arc::new(Served::new(Duration::from_millis(config.timings.heartbeat_interval_ms))),
         rpc_timeout: config.timings.rpc_timeout(),
         store: store.clone(),
         history: Arc::clone(&history),
@@ -370,7 +370,7 @@ pub(super) async fn replace(config: &GroupConfig, environment: &Environment) -> 
 
 /// For the calls of the replica that is going to replace the one in the directory.
 pub(super) fn peers_of_successor(config: &GroupConfig, environment: &Environment) -> Peers {
-    let links = Arc::new(Links::new(Arc::clone(&environment.connect), config.members.clone()));
+    let links = Arc::new(Links::new(environment, config.members.clone()));
     Peers { links, own: address_of(config, config.store.replica_if_new) }
 }
 

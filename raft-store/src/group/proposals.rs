@@ -6,6 +6,10 @@
 //! everything that could run beside their proposers has run, and go over together; the answers of
 //! those that went together come back to one task, which wakes the proposers on their own thread.
 //!
+//! Commands also gather while the disk or the link is the limit: with [`PIPELINE_DEPTH`] batches unanswered, the next
+//! one waits for an answer, or for a small share of the time that the oldest has taken. Batches then reach the
+//! followers evenly spread, about [`BATCHES_PER_COMMIT`] in the time of a commit, however long that is.
+//!
 //! ```text
 //! proposers ── waiting ──> hand_over ── one message ──> openraft's core
 //!     ^                                                      │ one wake-up, rarely more
@@ -19,7 +23,7 @@
 //! | a command that is proposed during a pause is handed over after it | the pauses are checked after it is taken |
 //! | a proposer always hears of its command, also when the core stops | what is dropped is [`ProposeError::OutcomeUnknown`] |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +45,12 @@ use crate::raft::vocabulary::{Command, Consensus};
 
 /// Commands that go to openraft in one message, and so in one append.
 const TOGETHER_MAX: usize = 4_096;
+/// Batches that may be unanswered before the next one waits.
+const PIPELINE_DEPTH: usize = 3;
+const BATCHES_PER_COMMIT: u32 = 16;
+/// The resolution of the timer.
+const GATHER_MIN: Duration = Duration::from_millis(1);
+const GATHER_MAX: Duration = Duration::from_millis(25);
 
 type Outcome = Result<AnyAnswer, ProposeError>;
 
@@ -56,6 +66,9 @@ pub(super) struct Proposals {
     has_some: Notify,
     pauses: Mutex<Pauses>,
     resumed: Notify,
+    /// When each unanswered batch was handed over, oldest first.
+    unanswered: Mutex<VecDeque<Instant>>,
+    answered: Notify,
 }
 
 #[derive(Default)]
@@ -121,6 +134,21 @@ impl Proposals {
         answered
     }
 
+    async fn gather(&self) {
+        while let Some(due) = self.next_batch_due().filter(|due| Instant::now() < *due) {
+            if timeout_at(due, self.answered.notified()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn next_batch_due(&self) -> Option<Instant> {
+        let unanswered = self.unanswered.lock();
+        let (oldest, newest) = (*unanswered.front()?, *unanswered.back()?);
+        let spacing = ((newest - oldest) / BATCHES_PER_COMMIT).clamp(GATHER_MIN, GATHER_MAX);
+        (unanswered.len() >= PIPELINE_DEPTH).then(|| newest + spacing)
+    }
+
     fn take(&self) -> Vec<Proposal> {
         let mut waiting = self.waiting.lock();
         let taken = waiting.len().min(TOGETHER_MAX);
@@ -136,6 +164,7 @@ impl Proposals {
 pub(super) async fn hand_over(proposals: Arc<Proposals>, raft: Raft, contact: Arc<Contact>, node: NodeId) {
     loop {
         proposals.has_some.notified().await;
+        proposals.gather().await;
         let taken = proposals.take();
         proposals.outlast_pauses().await;
         let taken = taken.into_iter().filter(|proposal| !proposal.answer.is_closed());
@@ -159,7 +188,14 @@ pub(super) async fn hand_over(proposals: Arc<Proposals>, raft: Raft, contact: Ar
         }));
         match writes.await {
             Ok(()) => {
-                tokio::spawn(answer(outcomes, proposers, node));
+                proposals.unanswered.lock().push_back(Instant::now());
+                let proposals = Arc::clone(&proposals);
+                tokio::spawn(async move {
+                    answer(outcomes, proposers, node).await;
+                    // Batches are answered in order, except when leadership ends.
+                    proposals.unanswered.lock().pop_front();
+                    proposals.answered.notify_one();
+                });
             }
             Err(_) => {
                 for proposer in proposers {

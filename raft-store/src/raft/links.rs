@@ -2,7 +2,7 @@
 //!
 //! | Connection | Carries | Why apart |
 //! |---|---|---|
-//! | control | votes, heartbeats, transfer, watch | must never wait behind an append; its end is noticed |
+//! | control | votes, heartbeats, transfer, watch | must never wait behind an append; its end is noticed; all groups share it |
 //! | bulk | appends | one HTTP/2 connection is one lock and one window |
 //! | snapshot | snapshots | megabytes at once |
 //!
@@ -26,7 +26,8 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
-use crate::group::Member;
+use super::control::{Control, ControlLinks};
+use crate::group::{Environment, Member};
 
 /// One append holds at most 1 MiB of payload, or one command of 16 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -44,7 +45,7 @@ pub(crate) type Client = RaftPeerClient<Link>;
 
 #[derive(Clone)]
 pub(crate) struct PeerLinks {
-    pub(crate) control: Client,
+    pub(crate) control: Arc<Control>,
     pub(crate) bulk: Link,
     pub(crate) snapshot: Link,
 }
@@ -52,6 +53,7 @@ pub(crate) struct PeerLinks {
 /// The connections of one replica to its peers.
 pub(crate) struct Links {
     connect: Arc<dyn Connect>,
+    pub(crate) controls: ControlLinks,
     known: Mutex<Known>,
 }
 
@@ -65,8 +67,9 @@ struct Known {
 }
 
 impl Links {
-    pub(crate) fn new(connect: Arc<dyn Connect>, members: Vec<Member>) -> Self {
-        let links = Self { connect, known: Mutex::default() };
+    pub(crate) fn new(environment: &Environment, members: Vec<Member>) -> Self {
+        let (connect, controls) = (Arc::clone(&environment.connect), environment.controls.clone());
+        let links = Self { connect, controls, known: Mutex::default() };
         links.set_members(members);
         links
     }
@@ -90,7 +93,7 @@ impl Links {
             return links.clone();
         }
         let links = PeerLinks {
-            control: self.link(addr, CONTROL_WINDOW_BYTES).client(),
+            control: self.controls.to(addr, || self.link(addr, CONTROL_WINDOW_BYTES)),
             bulk: self.link(addr, BULK_WINDOW_BYTES),
             snapshot: self.link(addr, BULK_WINDOW_BYTES),
         };
@@ -144,6 +147,11 @@ impl Link {
             // An error of the transport has a source, and the channel dials again by itself.
             connection.rejections.record(std::error::Error::source(status).is_none());
         }
+    }
+
+    /// The next call dials again. Calls in flight continue.
+    pub(crate) fn disconnect(&self) {
+        *self.current.lock() = None;
     }
 
     fn connection(&self) -> Connection {

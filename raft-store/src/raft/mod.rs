@@ -15,20 +15,24 @@
 //! | `state_machine` | openraft's state machine over [`crate::machine::StateMachine`] |
 //! | `wire` | between openraft's messages and `ledgermq.raft.v1` |
 //! | `links` | the connections to one peer: control, bulk, snapshot |
+//! | `control` | the control connection and its heartbeat stream, which all groups share |
 //! | `network` | openraft's network over the links |
 //! | `server` | the peer port's side, for all groups of a process |
+//! | `merging` | merges the appends that reach a follower together |
 //! | `contact` | the leader lease: when the leader, or a majority, was last heard |
 //! | `election` | when a replica campaigns, and when it grants a vote |
 //! | `history` | rejects votes and appends that would lose entries after a disk went back in time |
 //! | `suspicion` | a follower that lost its connection to the leader campaigns at once |
 
 pub(crate) mod contact;
+pub(crate) mod control;
 pub(crate) mod election;
 pub(crate) mod history;
 pub(crate) mod joint;
 pub(crate) mod links;
 pub(crate) mod log_storage;
 pub(crate) mod membership;
+mod merging;
 pub(crate) mod network;
 pub(crate) mod pace;
 pub(crate) mod predecessor;

@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::stream::Fuse;
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt, TryFutureExt};
 use ledgermq_common::{LogIndex, NodeId};
 use ledgermq_proto::raft as proto;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -33,6 +33,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::contact::Contact;
+use super::control::Heartbeat;
 use super::history::History;
 use super::links::{Link, Links, PeerLinks};
 use super::pace::Pace;
@@ -73,19 +74,33 @@ pub(crate) struct Network {
     pub(crate) rooms: Arc<PeerRooms>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) contact: Arc<Contact>,
-    /// For each peer, when the last heartbeat of openraft that is no longer in flight was sent.
-    pub(crate) served: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    pub(crate) served: Arc<Served>,
     pub(crate) rpc_timeout: Duration,
     pub(crate) store: LogStore,
     pub(crate) history: Arc<History>,
 }
 
-impl Network {
-    /// Whether openraft has sent `target` a heartbeat since then, and is free to send the next.
-    pub(crate) fn was_served(&self, target: u64, since: Instant) -> bool {
-        self.served.lock().get(&target).is_some_and(|sent| *sent >= since)
+/// The followers to which openraft has sent a heartbeat since the last tick, and is free to send the next.
+pub(crate) struct Served {
+    interval: Duration,
+    /// For each peer, when the last heartbeat of openraft that is no longer in flight was sent.
+    sent_at: Mutex<BTreeMap<u64, Instant>>,
+    pub(crate) last_tick: Mutex<Option<Instant>>,
+}
+
+impl Served {
+    pub(crate) fn new(interval: Duration) -> Self {
+        Self { interval, sent_at: Mutex::default(), last_tick: Mutex::default() }
     }
 
+    /// True for all before the first tick of a term.
+    pub(crate) fn contains(&self, target: u64) -> bool {
+        let last_tick = *self.last_tick.lock();
+        self.sent_at.lock().get(&target).copied() >= last_tick
+    }
+}
+
+impl Network {
     /// Renews the lease of the leader with this `vote` on one follower (`group::heartbeats`).
     pub(crate) fn keepalive(&self, target: u64, node: &Node, vote: Vote) -> impl Future<Output = ()> + use<> {
         let (mut client, timeout) = (self.client(target, node, Appends::OnControl), self.rpc_timeout);
@@ -93,7 +108,7 @@ impl Network {
             AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         async move {
             // openraft learns of a failure or a higher term from its own heartbeats.
-            let _ = client.send_heartbeat(nothing, timeout).await;
+            let _ = client.send_heartbeat(nothing, timeout, true).await;
         }
     }
 
@@ -149,7 +164,7 @@ pub(crate) struct PeerClient {
     rooms: Arc<PeerRooms>,
     pace: Arc<Pace>,
     contact: Arc<Contact>,
-    served: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    served: Arc<Served>,
     store: LogStore,
     history: Arc<History>,
     /// The last entry that the peer acknowledged on any append stream of this client.
@@ -225,7 +240,8 @@ impl RaftNetworkV2<Consensus> for PeerClient {
     ) -> Result<openraft::raft::TransferLeaderResponse<Consensus>, Error> {
         self.contact.transfer_began();
         let message = wire::transfer_to_wire(&request, self.to);
-        let response = within(option.soft_ttl(), self.links.control.transfer_leader(message)).await?;
+        let response =
+            within(option.soft_ttl(), self.links.control.client().transfer_leader(message)).await?;
         if response.refusal.is_empty() {
             return Ok(Ok(()));
         }
@@ -259,7 +275,7 @@ impl PeerClient {
         }
         self.history.check_vote(own, last).map_err(unreachable)?;
         let message = wire::vote_request_to_wire(&request, self.to, is_pre_vote);
-        let response = within(option.soft_ttl(), self.links.control.vote(message)).await?;
+        let response = within(option.soft_ttl(), self.links.control.client().vote(message)).await?;
         wire::vote_response_from_wire(response).map_err(malformed)
     }
 
@@ -268,9 +284,10 @@ impl PeerClient {
         request: AppendEntriesRequest<Consensus>,
         option: RPCOption,
     ) -> Result<AppendResult<Consensus>, Error> {
-        let sent = Instant::now();
-        let result = self.send_heartbeat(request, option.soft_ttl()).await;
-        self.served.lock().insert(self.to.node.get(), sent);
+        // Further heartbeats between two ticks confirm reads.
+        let (sent, is_periodic) = (Instant::now(), !self.served.contains(self.to.node.get()));
+        let result = self.send_heartbeat(request, option.soft_ttl(), is_periodic).await;
+        self.served.sent_at.lock().insert(self.to.node.get(), sent);
         result
     }
 
@@ -278,10 +295,18 @@ impl PeerClient {
         &mut self,
         request: AppendEntriesRequest<Consensus>,
         timeout: Duration,
+        is_periodic: bool,
     ) -> Result<AppendResult<Consensus>, Error> {
         let sent = Instant::now();
-        let message = wire::heartbeat_to_wire(request, self.to, self.contact.majority_lost_for());
-        let response = within(timeout, self.links.control.heartbeat(message)).await?;
+        let heartbeat = Heartbeat {
+            group: self.to.group,
+            request: wire::append_to_wire(request, Some(self.to)),
+            majority_lost_for: self.contact.majority_lost_for(),
+            timeout,
+            period: is_periodic.then_some(self.served.interval),
+        };
+        let response = self.links.control.heartbeat(heartbeat).map_ok(tonic::Response::new);
+        let response = within(timeout, response).await?;
         self.rooms.heard(self.to.node, response.room_bytes);
         let result = wire::append_response_from_wire(response).map_err(malformed)?;
         if !matches!(result, Err(AppendError::HigherVote(_))) {

@@ -11,7 +11,9 @@
 //! | an append the log has no room for | the stream ends; the caller opens another one |
 //! | a message that makes no sense | INVALID_ARGUMENT |
 
-use std::collections::BTreeMap;
+mod heartbeats;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,12 +34,12 @@ use super::contact::Contact;
 use super::election;
 use super::history::History;
 use super::links::{BULK_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX};
+use super::merging::{bytes_in_log, merged};
 use super::predecessor::Own;
 use super::state_machine::{Applier, meta};
-use super::vocabulary::{Consensus, Payload, Runtime, Vote, entry_id, log_id};
+use super::vocabulary::{Consensus, Runtime, Vote, entry_id, log_id};
 use super::wire::{self, Address, MalformedMessage};
 use crate::defects::{self, Defect};
-use crate::frame;
 use crate::group::joining::{Admission, Answer, Question};
 use crate::group::lineage;
 use crate::group::sole_voter::Seat;
@@ -220,6 +222,7 @@ type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl RaftPeer for PeerServer {
     type AppendStream = AnswerStream<proto::AppendResponse>;
+    type HeartbeatsStream = AnswerStream<proto::HeartbeatResults>;
     type WatchStream = AnswerStream<proto::WatchEvent>;
 
     async fn vote(
@@ -253,31 +256,14 @@ impl RaftPeer for PeerServer {
         request: Request<proto::AppendRequest>,
     ) -> Result<Response<proto::AppendResponse>, Status> {
         let majority_lost_for = wire::majority_lost_for(&request)?;
-        let mut request = request.into_inner();
-        let port = self.port_for_leader(request.to.take(), request.ballot, request.committed).await?;
-        let vote = wire::vote_from_wire(request.ballot)?;
-        // The previous entry of a heartbeat is the last one that this replica acknowledged to the leader, so the
-        // logs were compared up to there, and the heartbeat need not wait for the disk.
-        port.history.check_leader(&vote, request.previous.map(Into::into)).await?;
-        let mut request = wire::append_from_wire(request, Own::of(&port.store))?;
-        let committed = request.leader_commit.as_ref().map(entry_id);
-        let asked = request.last_log_id();
-        if defects::is_active(Defect::CommitUnchecked) && request.entries.is_empty() {
-            request.prev_log_id = port.store.last_id().map(log_id);
-        }
-        port.contact.heard(&request.vote, Some(majority_lost_for));
-        let response = port.raft.append_entries(request).await.map_err(stopped)?;
-        let result = response.map(|_| asked);
-        if !matches!(result, Err(AppendError::HigherVote(_))) {
-            *port.leader_spoke.lock() = Instant::now();
-            port.history.followed(
-                &vote,
-                committed,
-                result.as_ref().ok().and_then(|id| id.as_ref().map(entry_id)),
-            );
-        }
-        let response = wire::append_response_to_wire(result);
-        Ok(Response::new(proto::AppendResponse { room_bytes: Some(port.store.room_bytes()), ..response }))
+        self.handle_heartbeat(request.into_inner(), majority_lost_for).await.map(Response::new)
+    }
+
+    async fn heartbeats(
+        &self,
+        request: Request<Streaming<proto::HeartbeatBatch>>,
+    ) -> Result<Response<Self::HeartbeatsStream>, Status> {
+        Ok(Response::new(Box::pin(heartbeats::results(self.clone(), request.into_inner()))))
     }
 
     async fn append(
@@ -353,6 +339,37 @@ impl RaftPeer for PeerServer {
 }
 
 impl PeerServer {
+    async fn handle_heartbeat(
+        &self,
+        mut request: proto::AppendRequest,
+        majority_lost_for: Duration,
+    ) -> Result<proto::AppendResponse, Status> {
+        let port = self.port_for_leader(request.to.take(), request.ballot, request.committed).await?;
+        let vote = wire::vote_from_wire(request.ballot)?;
+        // The previous entry of a heartbeat is the last one that this replica acknowledged to the leader, so the
+        // logs were compared up to there, and the heartbeat need not wait for the disk.
+        port.history.check_leader(&vote, request.previous.map(Into::into)).await?;
+        let mut request = wire::append_from_wire(request, Own::of(&port.store))?;
+        let committed = request.leader_commit.as_ref().map(entry_id);
+        let asked = request.last_log_id();
+        if defects::is_active(Defect::CommitUnchecked) && request.entries.is_empty() {
+            request.prev_log_id = port.store.last_id().map(log_id);
+        }
+        port.contact.heard(&request.vote, Some(majority_lost_for));
+        let response = port.raft.append_entries(request).await.map_err(stopped)?;
+        let result = response.map(|_| asked);
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
+            *port.leader_spoke.lock() = Instant::now();
+            port.history.followed(
+                &vote,
+                committed,
+                result.as_ref().ok().and_then(|id| id.as_ref().map(entry_id)),
+            );
+        }
+        let response = wire::append_response_to_wire(result);
+        Ok(proto::AppendResponse { room_bytes: Some(port.store.room_bytes()), ..response })
+    }
+
     async fn append_answers(
         &self,
         mut inbound: Streaming<proto::AppendRequest>,
@@ -368,12 +385,20 @@ impl PeerServer {
         let requests = requests.inspect(move |request| contact.heard(&request.vote, None));
         let store = port.store.clone();
         let requests = requests.take_while(move |request| has_room(store.clone(), bytes_in_log(request)));
+        let parts = Arc::new(Mutex::new(VecDeque::new()));
+        let recorded = Arc::clone(&parts);
+        let requests = merged(requests).map(move |(request, count)| {
+            recorded.lock().push_back(count);
+            request
+        });
         let raft = port.raft.clone();
         // openraft starts a task here, which takes its seed from its surroundings.
         Ok(Runtime::scope(port.seed, async move {
-            let results = raft.stream_append(requests).map(|result| match result {
-                Ok(result) => Ok(wire::append_response_to_wire(result)),
-                Err(fatal) => Err(stopped(fatal)),
+            let results = raft.stream_append(requests).flat_map(move |result| {
+                // The stream ends at the first response that is not a match.
+                let count = parts.lock().pop_front().filter(|_| matches!(result, Ok(Ok(_)))).unwrap_or(1);
+                let response = result.map(wire::append_response_to_wire).map_err(stopped);
+                futures_util::stream::iter(std::iter::repeat_n(response, count))
             });
             Box::pin(results) as AnswerStream<proto::AppendResponse>
         })
@@ -417,14 +442,6 @@ async fn has_room(store: LogStore, bytes: u64) -> bool {
         tokio::time::sleep(ROOM_LOOK_INTERVAL).await;
     }
     true
-}
-
-fn bytes_in_log(request: &AppendEntriesRequest<Consensus>) -> u64 {
-    let bytes = request.entries.iter().map(|entry| match &entry.payload {
-        Payload::Normal(command) => frame::frame_bytes(command.len()),
-        Payload::Blank | Payload::Membership(_) => frame::frame_bytes(0),
-    });
-    bytes.sum()
 }
 
 /// Only in a broken build it changes anything.

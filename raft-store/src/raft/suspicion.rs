@@ -84,9 +84,9 @@ impl Suspicion {
 
     /// Watches `leader` for as long as it responds.
     async fn watch(&self, leader: NodeId) -> Watched {
-        let Some(mut links) = self.links.to_configured(leader.get()) else { return Watched::Unanswered };
+        let Some(links) = self.links.to_configured(leader.get()) else { return Watched::Unanswered };
         let request = proto::WatchRequest { to: Some(Address { node: leader, ..self.own }.into()) };
-        let mut events = match timeout(self.rpc_timeout, links.control.watch(request)).await {
+        let mut events = match timeout(self.rpc_timeout, links.control.client().watch(request)).await {
             Ok(Ok(response)) => response.into_inner(),
             // Refused or reset: nobody is there.
             Ok(Err(_)) => return Watched::Lost,

@@ -153,15 +153,17 @@ pub(crate) fn vote_response_from_wire(
 /// Metadata of a heartbeat whose leader has lost its majority: for how many milliseconds. Older releases ignore it.
 const MAJORITY_LOST: &str = "x-ledgermq-majority-lost-ms";
 
-pub(crate) fn heartbeat_to_wire(
-    request: AppendEntriesRequest<Consensus>,
-    to: Address,
+pub(crate) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+pub(crate) fn heartbeat_call(
+    request: proto::AppendRequest,
     majority_lost_for: Option<Duration>,
 ) -> tonic::Request<proto::AppendRequest> {
-    let mut message = tonic::Request::new(append_to_wire(request, Some(to)));
+    let mut message = tonic::Request::new(request);
     if let Some(lost_for) = majority_lost_for {
-        let ms = u32::try_from(lost_for.as_millis()).unwrap_or(u32::MAX);
-        message.metadata_mut().insert(MAJORITY_LOST, ms.into());
+        message.metadata_mut().insert(MAJORITY_LOST, millis(lost_for).into());
     }
     message
 }

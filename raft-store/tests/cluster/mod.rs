@@ -20,8 +20,8 @@ use ledgermq_raft_store::store::{
     Identity, LogStore, OpenError, ReplicaId, StoreConfig, VoteRecord, WriterSpawn,
 };
 use ledgermq_raft_store::{
-    AnyAnswer, AppliedEntry, ApplyError, EntryId, Environment, Group, GroupConfig, Member, PeerServer,
-    Retention, SnapshotReader, StateMachine, Timings,
+    AnyAnswer, AppliedEntry, ApplyError, ControlLinks, EntryId, Environment, Group, GroupConfig, Member,
+    PeerServer, Retention, SnapshotReader, StateMachine, Timings,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
@@ -252,6 +252,7 @@ impl Cluster {
                     disk: Arc::new(StallingDisk(Arc::clone(&replica.disk))),
                     writer: WriterSpawn::Thread,
                     connect: Arc::new(TcpConnect),
+                    controls: ControlLinks::default(),
                     proposers: None,
                     seed: replica.node.get(),
                 };
@@ -313,6 +314,7 @@ impl Cluster {
             disk: Arc::new(RealDisk),
             writer: WriterSpawn::Thread,
             connect: Arc::new(TcpConnect),
+            controls: ControlLinks::default(),
             proposers: None,
             seed: 99,
         };

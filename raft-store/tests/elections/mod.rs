@@ -1,5 +1,6 @@
 //! Elections and leases with the default timings. All times are simulated, so none depends on the machine.
 
+mod traffic;
 mod world;
 
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A group in simulated time: real replicas and real gRPC over simulated disks and in-memory connections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,10 @@ use ledgermq_peers::progress::Receipting;
 use ledgermq_peers::{ByteStream, Connect};
 use ledgermq_raft_store::io::SimulatedDisk;
 use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
-use ledgermq_raft_store::{Environment, Group, GroupConfig, Member, PeerServer, Retention, Timings};
+use ledgermq_raft_store::{
+    ControlLinks, Environment, Group, GroupConfig, Member, PeerServer, Retention, Timings,
+};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -43,6 +46,7 @@ struct Network {
     bytes_per_ms: AtomicUsize,
     /// The name of a node resolves to the node that is this many places after it.
     name_shift: AtomicUsize,
+    packets: AtomicUsize,
     killed: Vec<CancellationToken>,
     ports: Vec<mpsc::UnboundedSender<DuplexStream>>,
 }
@@ -67,6 +71,7 @@ impl Network {
             loop {
                 let read = network.killed[ends[0]].run_until_cancelled(from.read(&mut buffer)).await;
                 let bytes = buffer[..read.and_then(Result::ok).unwrap_or(0)].to_vec();
+                network.packets.fetch_add(1, Ordering::Relaxed);
                 let is_end = bytes.is_empty();
                 if sent.send((Instant::now() + network.one_way, bytes)).is_err() || is_end {
                     return;
@@ -119,6 +124,9 @@ pub struct World {
     pub groups: Vec<Group>,
     setting: Setting,
     network: Arc<Network>,
+    nodes: Vec<(PeerServer, ControlLinks)>,
+    /// By group and node, where it differs from the setting.
+    write_ms: Arc<Mutex<BTreeMap<(u32, usize), u64>>>,
 }
 
 /// Runs `scenario` from the first start of a group.
@@ -136,18 +144,35 @@ impl World {
             isolated: watch::Sender::default(),
             bytes_per_ms: AtomicUsize::new(usize::MAX),
             name_shift: AtomicUsize::new(0),
+            packets: AtomicUsize::new(0),
             killed: (0..setting.nodes).map(|_| CancellationToken::new()).collect(),
             ports,
         });
+        let servers = incoming.into_iter().map(|incoming| {
+            let server = PeerServer::new();
+            let incoming =
+                UnboundedReceiverStream::new(incoming).map(Receipting::new).map(Ok::<_, io::Error>);
+            tokio::spawn(PeerServer::transport().add_service(server.service()).serve_with_incoming(incoming));
+            (server, ControlLinks::default())
+        });
+        let nodes = servers.collect();
+        let mut world = Self { groups: Vec::new(), setting, network, nodes, write_ms: Arc::default() };
+        world.groups = world.open_group(1).await;
+        world
+    }
+
+    /// Returns its replicas, one on each node.
+    pub async fn open_group(&self, id: u32) -> Vec<Group> {
+        let setting = self.setting;
         let members: Vec<_> = (0..setting.nodes)
             .map(|at| Member { node: NodeId(at as u64 + 1), peer_addr: at.to_string() })
             .collect();
         let mut groups = Vec::new();
-        for (at, incoming) in incoming.into_iter().enumerate() {
+        for (at, (server, controls)) in self.nodes.iter().enumerate() {
             let seed = setting.seed * 100 + at as u64;
             let config = GroupConfig {
                 cluster: "test".to_owned(),
-                group: GroupId(1),
+                group: GroupId(id),
                 name: "one".to_owned(),
                 node: members[at].node,
                 members: members.clone(),
@@ -161,24 +186,30 @@ impl World {
                     ..StoreConfig::in_directory("/log")
                 },
             };
+            let write_ms = Arc::clone(&self.write_ms);
+            let write_ms = move || write_ms.lock().get(&(id, at)).copied().unwrap_or(setting.write_ms);
             let environment = Environment {
                 disk: Arc::new(SimulatedDisk::new(seed)),
-                writer: WriterSpawn::Task {
-                    latency: Arc::new(move || Duration::from_millis(setting.write_ms)),
-                },
-                connect: Arc::new(Dialer(Arc::clone(&network), at)),
+                writer: WriterSpawn::Task { latency: Arc::new(move || Duration::from_millis(write_ms())) },
+                connect: Arc::new(Dialer(Arc::clone(&self.network), at)),
+                controls: controls.clone(),
                 proposers: None,
                 seed,
             };
             let group = Group::open(config, Arc::new(Recorder::default()), environment).await.expect("opens");
-            let server = PeerServer::new();
             server.add(&group);
-            let incoming =
-                UnboundedReceiverStream::new(incoming).map(Receipting::new).map(Ok::<_, io::Error>);
-            tokio::spawn(PeerServer::transport().add_service(server.service()).serve_with_incoming(incoming));
             groups.push(group);
         }
-        Self { groups, setting, network }
+        groups
+    }
+
+    pub fn set_write_ms(&self, group: u32, at: usize, write_ms: u64) {
+        self.write_ms.lock().insert((group, at), write_ms);
+    }
+
+    /// Writes to all connections so far.
+    pub fn packets(&self) -> usize {
+        self.network.packets.load(Ordering::Relaxed)
     }
 
     /// To its peers this is also what a frozen process looks like.

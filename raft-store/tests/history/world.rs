@@ -14,7 +14,7 @@ use ledgermq_raft_store::group::{Founding, Import};
 use ledgermq_raft_store::io::SimulatedDisk;
 use ledgermq_raft_store::store::{Identity, LogStore, ReplicaId, StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{
-    Environment, Group, GroupConfig, Member, PeerServer, Retention, StartOptions, Timings,
+    ControlLinks, Environment, Group, GroupConfig, Member, PeerServer, Retention, StartOptions, Timings,
 };
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
@@ -134,7 +134,14 @@ impl World {
         let (timings, retention) = (Timings::default(), Retention::default());
         let config = GroupConfig { cluster, group, name, node, members, timings, retention, store };
         let (disk, connect) = (Arc::new(machine.disk.clone()), self.dialer.clone());
-        let environment = Environment { disk, writer: writer(), connect, proposers: None, seed };
+        let environment = Environment {
+            disk,
+            writer: writer(),
+            connect,
+            controls: ControlLinks::default(),
+            proposers: None,
+            seed,
+        };
         let options = StartOptions {
             auto_bootstrap: self.auto_bootstrap,
             started_at: UnixMillis(seed),

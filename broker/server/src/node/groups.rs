@@ -11,7 +11,9 @@ use ledgermq_peers::PeerTls;
 use ledgermq_raft_store::group::Veto;
 use ledgermq_raft_store::io::{Disk, RealDisk};
 use ledgermq_raft_store::store::{StoreConfig, WriterSpawn};
-use ledgermq_raft_store::{Environment, Group, GroupConfig, Member, Retention, StartOptions, Timings};
+use ledgermq_raft_store::{
+    ControlLinks, Environment, Group, GroupConfig, Member, Retention, StartOptions, Timings,
+};
 use ledgermq_state::{BrokerState, CheckpointMode, StateConfig};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -40,6 +42,7 @@ pub struct Shared {
     pub metrics: Arc<Metrics>,
     pub quotas: Arc<Quotas>,
     pub peer_tls: Arc<PeerTls>,
+    pub controls: ControlLinks,
     pub maps: Arc<MapKeeper>,
     pub stopping: watch::Receiver<bool>,
     pub data_dir: Arc<DataDir>,
@@ -127,6 +130,7 @@ pub async fn open(
         disk: Arc::clone(disk),
         writer: WriterSpawn::Thread,
         connect: shared.peer_tls.clone(),
+        controls: shared.controls.clone(),
         proposers: Some(tokio::runtime::Handle::current()),
         seed: election_seed(config.node_id(), id),
     };

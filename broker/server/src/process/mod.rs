@@ -23,6 +23,7 @@ mod announce;
 pub mod init;
 mod kafka;
 mod mqtt;
+mod peer_port;
 mod ports;
 mod raft_runtime;
 mod remoting;
@@ -37,9 +38,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::future::{join, join_all};
-use futures_util::{FutureExt as _, TryStreamExt as _};
 use ledgermq_common::GroupId;
 use ledgermq_common::steady_clock::SteadyClock;
 use ledgermq_edge::Edge;
@@ -51,8 +52,7 @@ use ledgermq_grpc::route::RouteEndpointsError;
 use ledgermq_grpc::{Front, FrontConfig};
 use ledgermq_peers::PeerTls;
 use ledgermq_peers::files::CHECK_INTERVAL;
-use ledgermq_peers::progress::Receipting;
-use ledgermq_raft_store::PeerServer;
+use ledgermq_raft_store::{ControlLinks, PeerServer};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -191,7 +191,7 @@ impl Broker {
         if let Err(error) = spare_room.give() {
             tracing::warn!(%error, "failed to create the reserve file for a full disk");
         }
-        let raft = RaftRuntime::start(&config.raft).map_err(StartError::RaftThreads)?;
+        let raft = RaftRuntime::start(&config).map_err(StartError::RaftThreads)?;
         let ports = ports::bind(&config, &data_dir, &peer_tls, &admission, &raft)
             .await
             .inspect_err(|_| data_dir.abandon())?;
@@ -218,6 +218,7 @@ impl Broker {
             metrics: Arc::new(Metrics::default()),
             quotas: Arc::default(),
             peer_tls: Arc::clone(&peer_tls),
+            controls: ControlLinks::default(),
             maps: Arc::clone(&maps),
             stopping: signals.handed_over.subscribe(),
             data_dir: Arc::clone(&data_dir),
@@ -268,21 +269,15 @@ impl Broker {
             forward_service_with(executor.clone(), Arc::clone(edge.router().drain()), kafka_address.clone());
         let peer_admin = grpc_admin::service(admin.clone(), grpc_admin::Callers::Nodes);
         // Raft, repairs and the gossip have the identity in their messages.
-        let peer_routes = PeerServer::transport()
-            .add_service(peers.service())
+        let peer_routes = Routes::new(peers.service())
             .add_service(frame_repair::service(&config.cluster.name, &data_dir))
             .add_service(admin::rosters::service(Arc::clone(&node)))
             .add_service(comparison.service())
             .add_service(InterceptedService::new(forwarded, same_cluster.clone()))
             .add_service(InterceptedService::new(balancer::service(Arc::clone(&node)), same_cluster.clone()))
             .add_service(InterceptedService::new(peer_admin, same_cluster));
-        let peer_port = ports.peer;
-        let peer_port = AbortOnDropHandle::new(raft.spawn(async move {
-            let incoming = peer_port.into_incoming(std::future::pending()).map_ok(Receipting::new);
-            if let Err(error) = peer_routes.serve_with_incoming(incoming).await {
-                tracing::error!(error = %groups::with_causes(&error), "the peer listener stopped");
-            }
-        }));
+        let peer_port =
+            AbortOnDropHandle::new(raft.spawn(peer_port::serve(ports.peer, peer_routes, raft.forwarding())));
         let (follower, quotas, id) = (edge.clone(), Arc::clone(&shared.quotas), config.node_id());
         tasks.spawn(async move { follower.metadata().follow_quotas(&quotas, id).await });
         let home = home_of(&maps.map().view).map(|home| home.name.clone());

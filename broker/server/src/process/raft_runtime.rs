@@ -9,7 +9,7 @@
 //! | Runs here | Does not |
 //! |---|---|
 //! | openraft's core, replication, votes, apply | requests of clients |
-//! | reading and writing the connections of the peer port | requests that came over the peer port: `routing::forward` runs them where it was made |
+//! | reading and writing the connections of the peer port | connections that forward requests: they have threads of their own ([`super::peer_port`]), and their requests run with those of clients |
 
 use std::future::Future;
 
@@ -17,32 +17,39 @@ use ledgermq_raft_store::RaftThread;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinHandle;
 
-use crate::config::RaftSection;
+use crate::config::{BrokerConfig, RAFT_THREADS_MAX};
+
+/// Half of the cores are left for requests and the logs' writers.
+const CORES_PER_RAFT_THREAD: usize = 2;
+const CORES_PER_FORWARDING_THREAD: usize = 4;
 
 pub struct RaftRuntime {
     own: Option<Runtime>,
     /// In place of `own`, if the only thread also writes the log.
     _writing: Option<RaftThread>,
     handle: Handle,
+    forwarding: Option<Runtime>,
 }
 
 impl RaftRuntime {
-    /// `config.threads` of its own; with 0 the threads of the runtime it is made in.
-    pub fn start(config: &RaftSection) -> std::io::Result<Self> {
-        if config.threads == 0 {
-            return Ok(Self { own: None, _writing: None, handle: Handle::current() });
+    /// With `raft.threads = 0`, everything runs on the runtime that it is made in.
+    pub fn start(config: &BrokerConfig) -> std::io::Result<Self> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut started = Self { own: None, _writing: None, handle: Handle::current(), forwarding: None };
+        match raft_threads(config, cores) {
+            0 => return Ok(started),
+            1 if config.raft.inline_writes => {
+                started.handle = started._writing.insert(RaftThread::start()?).handle().clone();
+            }
+            threads => started.handle = started.own.insert(runtime("raft", threads)?).handle().clone(),
         }
-        if config.threads == 1 && config.inline_writes {
-            let thread = RaftThread::start()?;
-            return Ok(Self { own: None, handle: thread.handle().clone(), _writing: Some(thread) });
-        }
-        let own = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(config.threads)
-            .thread_name("raft")
-            .enable_all()
-            .build()?;
-        let handle = own.handle().clone();
-        Ok(Self { own: Some(own), _writing: None, handle })
+        started.forwarding = Some(runtime("forwarding", (cores / CORES_PER_FORWARDING_THREAD).max(1))?);
+        Ok(started)
+    }
+
+    /// Serves the connections over which other nodes forward requests.
+    pub fn forwarding(&self) -> Handle {
+        self.forwarding.as_ref().map_or(&self.handle, Runtime::handle).clone()
     }
 
     /// For what belongs to the runtime it is made in, as a port does.
@@ -66,8 +73,50 @@ impl RaftRuntime {
 impl Drop for RaftRuntime {
     fn drop(&mut self) {
         // Whoever drops a broker may be a task: waiting for threads is not allowed there.
-        if let Some(own) = self.own.take() {
+        for own in [self.own.take(), self.forwarding.take()].into_iter().flatten() {
             own.shutdown_background();
         }
+    }
+}
+
+fn runtime(name: &str, threads: usize) -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build()
+}
+
+fn raft_threads(config: &BrokerConfig, cores: usize) -> usize {
+    match config.raft.threads {
+        1 if config.raft.auto_threads => {
+            config.hosted_groups().count().min(cores / CORES_PER_RAFT_THREAD).clamp(1, RAFT_THREADS_MAX)
+        }
+        threads => threads,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::GroupEntry;
+
+    #[test]
+    fn raft_threads_follow_groups_and_cores_unless_they_are_configured() {
+        let threads = |groups: u32, cores, configured, auto_threads| {
+            let mut config = BrokerConfig::default();
+            let group = |id| GroupEntry {
+                id,
+                name: format!("group-{id}"),
+                members: vec![config.node.id],
+                standby: false,
+                leader_zones: Vec::new(),
+            };
+            config.groups = (1..=groups).map(group).collect();
+            (config.raft.threads, config.raft.auto_threads) = (configured, auto_threads);
+            raft_threads(&config, cores)
+        };
+        assert_eq!(
+            [(1, 32), (4, 8), (16, 8), (16, 1), (0, 8)]
+                .map(|(groups, cores)| threads(groups, cores, 1, true)),
+            [1, 4, 4, 1, 1]
+        );
+        assert_eq!([threads(4, 8, 1, false), threads(4, 8, 0, true), threads(4, 8, 2, true)], [1, 0, 2]);
     }
 }

@@ -32,7 +32,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use frames::PREFACE;
@@ -67,6 +67,24 @@ impl<IO: AsyncRead + Unpin> AuthorityRepairStream<IO> {
             rewriter.push(part.get(..read).unwrap_or_default());
         }
         Ok(())
+    }
+
+    /// Waits for the `:path` of the first request, after the preface and before the first read. The bytes are read
+    /// again by whoever reads next, also if this future is dropped.
+    pub async fn receive_first_path(&mut self) -> Option<Bytes> {
+        let mut part = [0u8; 512];
+        loop {
+            let rewriter = self.rewriter.as_mut()?;
+            if let Poll::Ready(path) = rewriter.first_path() {
+                return path;
+            }
+            let read = self.io.read(&mut part).await.ok().filter(|read| *read > 0)?;
+            rewriter.push(part.get(..read).unwrap_or_default());
+        }
+    }
+
+    pub(crate) fn get_mut(&mut self) -> &mut IO {
+        &mut self.io
     }
 
     pub(crate) fn get_ref(&self) -> &IO {

@@ -21,7 +21,9 @@
 //! in `output` [`OUTPUT_BYTES_MAX`] and one block. The latter matters because a short block can
 //! decode to a long one.
 
-use bytes::{Buf, BytesMut};
+use std::task::Poll;
+
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::access_point;
 use super::frames::{
@@ -32,7 +34,11 @@ use super::hpack::{Decoder, Field, HpackError, write_field};
 /// No further block is rewritten before the server has taken this much.
 const OUTPUT_BYTES_MAX: usize = 64 * 1024;
 
+/// [`HeaderRewriter::first_path`] looks no further.
+const FIRST_REQUEST_BYTES_MAX: usize = 16 * 1024;
+
 const AUTHORITY: &[u8] = b":authority";
+const PATH: &[u8] = b":path";
 
 /// A header block no server accepts: the index 0.
 const REFUSED_BLOCK: &[u8] = &[0x80];
@@ -84,6 +90,20 @@ impl HeaderRewriter {
     /// The first byte that is held.
     pub fn first_byte(&self) -> Option<u8> {
         self.input.first().copied()
+    }
+
+    /// The `:path` of the first request among the bytes that are held. Pending while more bytes may complete it.
+    pub fn first_path(&self) -> Poll<Option<Bytes>> {
+        let Some(frames) = self.input.strip_prefix(PREFACE) else { return Poll::Ready(None) };
+        let start = Self::default().skip_verbatim(frames);
+        match read_block(frames.get(start..).unwrap_or_default()) {
+            ReadBlock::Incomplete if frames.len() < FIRST_REQUEST_BYTES_MAX => Poll::Pending,
+            ReadBlock::Incomplete | ReadBlock::Malformed => Poll::Ready(None),
+            ReadBlock::Complete { fragment, .. } => {
+                let fields = Decoder::default().decode(&fragment).unwrap_or_default();
+                Poll::Ready(fields.into_iter().find(|field| field.name == PATH).map(|field| field.value))
+            }
+        }
     }
 
     /// How many bytes at the start of `chunk`, which has just been received, may be given to the

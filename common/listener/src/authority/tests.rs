@@ -399,6 +399,26 @@ async fn the_blocks_of_a_real_client_survive_the_rewriting() {
 }
 
 #[tokio::test]
+async fn the_first_path_is_found_however_its_bytes_are_cut_and_nothing_is_consumed() {
+    let request = request("mq.example:8081", &[]);
+    let found = [opening(), block(1, true, &ClientEncoder::new(true).encode(&request), 7)].concat();
+    let endless = [opening(), frame(4, 0, 0, &[]).repeat(2_000)].concat();
+    let path = Bytes::from_static(b"/apache.rocketmq.v2.MessagingService/SendMessage");
+    for (sent, expected) in [(found, Some(path)), (endless, None), (b"GET / HTTP/1.1\r\n".to_vec(), None)] {
+        let (mut client, server) = duplex(3);
+        let mut adapter = AuthorityRepairStream::new(server);
+        let serve = async {
+            adapter.receive_preface().await.unwrap();
+            assert_eq!(adapter.receive_first_path().await, expected);
+            let mut received = vec![0; sent.len()];
+            adapter.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, sent);
+        };
+        in_time(async { tokio::join!(client.write_all(&sent), serve) }).await.0.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_connection_that_needs_no_repair_is_left_alone_for_good() {
     let (mut client, server) = duplex(1 << 16);
     let mut adapter = AuthorityRepairStream::new(server);

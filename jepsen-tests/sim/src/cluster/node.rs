@@ -15,7 +15,7 @@ use ledgermq_edge::routing::forward::server::forward_service;
 use ledgermq_raft_store::group::{Environment, GroupConfig, Member, Retention, Timings};
 use ledgermq_raft_store::io::{Disk as _, SimulatedDisk};
 use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
-use ledgermq_raft_store::{Group, PeerServer};
+use ledgermq_raft_store::{ControlLinks, Group, PeerServer};
 use ledgermq_state::{BrokerState, CheckpointMode, StateConfig};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -106,6 +106,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let executor = Arc::new(Executor::new(NodeId(node_number(index)), Vec::new(), Arc::default()));
     let topology = SimTopology::start(&cluster, index, &executor);
     let edge = Edge::new(executor.clone(), topology, connect.clone(), Arc::clone(&clock));
+    let controls = ControlLinks::default();
     let lost = *cluster.nodes[index].lost_group.lock();
     for (id, members) in
         GROUPS.into_iter().filter(|(id, members)| members.contains(&index) && lost != Some(*id))
@@ -127,6 +128,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             disk: Arc::new(disk),
             writer: WriterSpawn::Task { latency: Arc::new(|| Duration::from_millis(1)) },
             connect: connect.clone(),
+            controls: controls.clone(),
             proposers: None,
             seed: (cluster.seed ^ TrueClock.now().get()) << 8 | u64::from(id) << 4 | index as u64,
         };

@@ -78,7 +78,8 @@ pub const NO_ROW: &[(&str, &str)] = &[
     ),
     (
         "it may differ between nodes, and changes only speed or the use of local resources",
-        "worker_threads raft.threads raft.inline_writes topics.retention_check_ms storage.catch_up_bytes_per_s \
+        "worker_threads raft.threads raft.auto_threads raft.inline_writes topics.retention_check_ms \
+         storage.catch_up_bytes_per_s \
          storage.checkpoint_interval_bytes storage.direct_io storage.disk_free_min_bytes storage.log_room_min_bytes \
          storage.purge_margin_entries storage.scrub_interval_s storage.segment_reuse_s storage.tail_cache_bytes \
          storage.snapshot_interval_bytes archive.bytes_per_s archive.check_interval_s archive.interval_ms \

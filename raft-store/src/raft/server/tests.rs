@@ -17,6 +17,7 @@ use super::*;
 use crate::group::{Environment, GroupConfig, Member, Retention, Timings};
 use crate::io::{DirectoryLock, Disk, DiskFile, RealDisk};
 use crate::machine::{AnyAnswer, AppliedEntry, ApplyError, SnapshotReader, StateMachine};
+use crate::raft::control::ControlLinks;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::membership;
 use crate::raft::vocabulary::{Membership, Node, StoredMembership};
@@ -240,6 +241,7 @@ async fn follower(
         disk,
         writer: WriterSpawn::Thread,
         connect: Arc::new(TcpConnect),
+        controls: ControlLinks::default(),
         proposers: None,
         seed: 2,
     };
