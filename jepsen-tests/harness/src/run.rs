@@ -168,6 +168,7 @@ impl RunArgs {
         plan.network_seed = seed;
         // One thread selects another scheduler, in which requests cannot race.
         plan.worker_threads = if seed.is_multiple_of(2) { 1 } else { 4 };
+        plan.broker_settings.push(format!("raft.threads={}", plan.worker_threads));
         plan.web = self.client.is_http();
         plan.mqtt = self.client.is_mqtt();
         plan.faulty_network = self.cluster == ClusterKind::Netns;

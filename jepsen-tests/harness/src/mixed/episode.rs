@@ -112,6 +112,7 @@ fn start(
             .concat(),
         administrator: has_users(features).then(administrator),
         faulty_network,
+        faulty_disks: features.contains(&Feature::SlowDisks),
         network_seed: seed,
         skewed_clocks: features.contains(&Feature::WrongClock),
         remoting: Remoting::Free,
@@ -120,6 +121,7 @@ fn start(
         mqtt: true,
         ..ClusterPlan::new(&settings.binary, dir)
     };
+    plan.broker_settings.push(format!("raft.threads={}", plan.worker_threads));
     if features.contains(&Feature::OtherNodes) {
         plan.brokers = 4;
         // Node 3 is in every group, so that it can be the survivor of a recovery.

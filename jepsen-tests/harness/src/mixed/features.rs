@@ -98,7 +98,7 @@ pub enum Feature {
     PointInTime,
     /// The leaders archive their logs.
     Archive,
-    /// Each broker has four worker threads instead of one.
+    /// Each broker has four worker threads and four Raft threads instead of one of each.
     FourThreads,
     /// Permissions come from roles.
     Roles,
@@ -164,6 +164,8 @@ pub enum Feature {
     KeptDamage,
     /// The links of a broker are slow. Requires root and /dev/net/tun.
     SlowLink,
+    /// The syncs of one broker, or of all, take 20 to 400 ms for a while. Requires root and /dev/fuse.
+    SlowDisks,
     /// A broker starts with a clock that is hours or years off, and is asked to lead.
     WrongClock,
 }

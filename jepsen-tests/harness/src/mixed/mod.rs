@@ -132,6 +132,13 @@ impl MixedArgs {
             output::line(format_args!("no seed draws small-disks: {error:#}"))?;
             self.without.push(Feature::SmallDisks);
         }
+        let draws_slow_disks = self.features.is_empty() && !self.without.contains(&Feature::SlowDisks);
+        // Whoever can mount a tmpfs can also mount faultfs.
+        if draws_slow_disks && (std::fs::File::open("/dev/fuse").is_err() || SmallDisks::probe(&out).is_err())
+        {
+            output::line(format_args!("no seed draws slow-disks, which needs root and /dev/fuse"))?;
+            self.without.push(Feature::SlowDisks);
+        }
         let (mut pairs, mut passed, mut inconclusive) = (Pairs::new(), 0, 0);
         for seed in (0..self.seeds).map(|index| first.wrapping_add(index)) {
             let features = self.features(seed)?;

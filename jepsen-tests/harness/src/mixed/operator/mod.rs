@@ -18,6 +18,7 @@ use ledgermq_client::proto::admin::resolve_transaction_request::Action;
 use ledgermq_client::proto::admin::transaction_conflict::Kind;
 use ledgermq_cluster::Member::Broker;
 use ledgermq_common::clock::{Clock as _, SystemClock};
+use ledgermq_faultfs as faultfs;
 use ledgermq_faultnet::{Dice, Link};
 use tokio::time::sleep;
 
@@ -250,6 +251,7 @@ impl Operator {
                 }
             }
             Feature::SlowLink => self.slow_links(node).await?,
+            Feature::SlowDisks => self.slow_disks(node).await?,
             Feature::WrongClock => self.start_with_wrong_clock(node).await?,
             other => bail!("{other} is not a step"),
         }
@@ -582,6 +584,27 @@ impl Operator {
         sleep(2 * HOLD).await;
         ensure!(links.counters(&hosts)?.values().any(|link| link.delayed > 0), "no packet was delayed");
         links.heal()
+    }
+
+    async fn slow_disks(&mut self, node: u64) -> anyhow::Result<()> {
+        let (nodes, ms) = (self.choose(&[vec![node], self.site.nodes()]), self.choose(&[20, 100, 400]));
+        self.context.log("", format!("the syncs of nodes {nodes:?} take {ms} ms for {:?}", 2 * HOLD));
+        let mut delayed_before = 0;
+        for node in &nodes {
+            let disk = self.site.cluster.disk(Broker(*node))?;
+            delayed_before += disk.counters()?.delayed;
+            let rule = faultfs::Rule::new([faultfs::Operation::Sync], faultfs::Effect::Delay { ms });
+            disk.ask(&faultfs::Command::AddRule { rule })?;
+        }
+        self.wait(2 * HOLD).await?;
+        let mut delayed = 0;
+        for node in &nodes {
+            let disk = self.site.cluster.disk(Broker(*node))?;
+            disk.ask(&faultfs::Command::ClearRules)?;
+            delayed += disk.counters()?.delayed;
+        }
+        ensure!(delayed > delayed_before, "no sync was delayed");
+        Ok(())
     }
 
     fn kill(&mut self, nodes: &[u64], loses_disks: bool) -> anyhow::Result<()> {
