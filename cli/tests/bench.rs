@@ -26,6 +26,7 @@ fn a_run_that_cannot_give_its_result_is_refused_before_it_starts() {
         ("compare --with none --only 7000/s", "whole path: latency at 5000/s"),
         ("kinds --baseline missing", "cannot find --baseline missing"),
         ("kinds --baseline .", "cannot run --baseline"),
+        ("produce --rate 0", "--rate"),
         ("compare --chart .", "is a directory"),
         ("compare --duration 0s", "--duration is 0"),
     ] {
@@ -63,7 +64,16 @@ async fn every_load_of_the_whole_path_runs_over_every_protocol() {
         admin.topics().create(NewTopic::new(topic).topic_type(topic_type)).await.unwrap();
         for &load in loads {
             let (warm_up, duration) = (Duration::ZERO, Duration::from_millis(100));
-            let spec = PathSpec { load, protocol, endpoint, topic, pids: &[], warm_up, duration };
+            let spec = PathSpec {
+                load,
+                protocol,
+                endpoint,
+                topic,
+                has_cumulative_acks: false,
+                pids: &[],
+                warm_up,
+                duration,
+            };
             let report = whole_path::run(&spec).await.unwrap_or_else(|error| panic!("{spec:?}: {error:#}"));
             if let PathLoad::Backlog { messages } = load {
                 assert_eq!(report.messages, messages, "{spec:?}");

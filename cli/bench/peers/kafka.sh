@@ -53,6 +53,14 @@ topic)
   topics --create --if-not-exists --topic bench --partitions 1 --replication-factor 3
   topics --create --if-not-exists --topic bench-partitioned --partitions 6 --replication-factor 3
   ;;
+partitions)
+  for index in 0 1 2 3 4 5; do
+    first=$((index % 3 + 1))
+    topics --create --if-not-exists --topic "bench-$index" \
+      --replica-assignment "$first:$((first % 3 + 1)):$(((first + 1) % 3 + 1))" >&2
+    echo "$first"
+  done
+  ;;
 path)
   topics --create --if-not-exists --topic bench-path --partitions 1 --replication-factor 3 >&2
   leader bench-path

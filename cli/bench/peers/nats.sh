@@ -17,6 +17,11 @@ request() {
   return 1
 }
 leader() { request "$1" '' | sed -n 's/.*"leader":"n\([123]\)".*/\1/p' | grep .; }
+stream() {
+  local batches='"allow_atomic":true,"allow_batched":true'
+  request "STREAM.CREATE.$1" '{"name":"'"$1"'","subjects":["'"$1"'"],"storage":"file","num_replicas":3,'"$batches"'}' |
+    grep -v '"error"' >&2
+}
 
 version=2.15.3
 bin=$TOOLS/nats-$version
@@ -46,13 +51,17 @@ END
   exec "$bin/nats-server" --config "n$2.conf"
   ;;
 topic)
-  request STREAM.CREATE.bench '{"name":"bench","subjects":["bench"],"storage":"file","num_replicas":3}' |
-    grep -v '"error"'
+  stream bench
   ;;
-path) # PREFETCH
-  request STREAM.CREATE.bench-path '{"name":"bench-path","subjects":["bench-path"],"storage":"file","num_replicas":3}' |
-    grep -v '"error"' >&2
-  consumer='"durable_name":"readers","deliver_subject":"delivered.bench-path","ack_policy":"all","max_ack_pending":'$2
+partitions)
+  for index in 0 1 2 3 4 5; do
+    stream "bench-$index"
+    leader "STREAM.INFO.bench-$index"
+  done
+  ;;
+path) # PREFETCH ACK_POLICY
+  stream bench-path
+  consumer='"durable_name":"readers","deliver_subject":"delivered.bench-path","ack_policy":"'$3'","max_ack_pending":'$2
   request CONSUMER.CREATE.bench-path.readers '{"stream_name":"bench-path","config":{'"$consumer"'}}' |
     grep -v '"error"' >&2
   # A consumer elects its own leader. On the node of the stream's leader, its messages need no further hop.

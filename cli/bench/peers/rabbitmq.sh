@@ -23,7 +23,7 @@ export RABBITMQ_CTL_ERL_ARGS='-start_epmd false -kernel inet_dist_use_interface 
 control() { "$bin/rabbitmqctl" --quiet --node n1@localhost "$@"; }
 queue() {
   control eval 'rabbit_amqqueue:declare({resource, <<"/">>, queue, <<"'"$1"'">>}, true, false,
-    [{<<"x-queue-type">>, longstr, <<"quorum">>}], none, <<"bench">>).'
+    [{<<"x-queue-type">>, longstr, <<"quorum">>}'"${2:-}"'], none, <<"bench">>).'
 }
 leader() { control list_queues name leader | sed -n "s/^$1\tn\([123]\)@.*/\1/p" | grep .; }
 
@@ -57,6 +57,12 @@ mqtt)
 topic)
   control await_online_nodes 3
   queue bench
+  ;;
+partitions)
+  for index in 0 1 2 3 4 5; do
+    queue "bench-$index" ', {<<"x-queue-leader-locator">>, longstr, <<"balanced">>}' >&2
+    leader "bench-$index"
+  done
   ;;
 path*)
   queue bench-path >&2

@@ -19,6 +19,7 @@
 //! | [`steady`] | sends at a steady rate, while something else goes on |
 //! | [`failover`] | the longest time without an acknowledgement when a leader dies |
 //! | [`mqtt`] | QoS 1 messages per second, and deliveries to many subscribers |
+//! | [`conditions`] | nothing: slows the syncs and the network of every broker |
 //! | [`reads`] | what a process read of files |
 //! | [`cost`] | CPU seconds, written bytes and memory of the server processes |
 //! | [`disk`] | fdatasync latency and sequential bandwidth of the disk below |
@@ -27,6 +28,7 @@
 //! message in flight, no channel, no lock that is waited for on a single-threaded runtime.
 
 pub mod backlog;
+pub mod conditions;
 pub mod consume;
 pub mod cost;
 pub mod delayed;
@@ -48,6 +50,7 @@ pub mod steady;
 pub mod stream;
 mod subscriber;
 pub mod table;
+mod ticks;
 pub mod transactions;
 pub mod whole_path;
 mod wire;

@@ -20,6 +20,7 @@ pub(crate) use amqp::Amqp;
 pub(crate) use grpc::Grpc;
 pub(crate) use kafka::Kafka;
 pub(crate) use nats::Nats;
+pub use nats::NatsBatches;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 64 * 1024;
@@ -167,6 +168,12 @@ mod tests {
         assert_eq!(
             events_byte_by_byte(Nats::default(), said),
             [confirmed(7..=7, true), confirmed(8..=8, false)]
+        );
+        let reply = |json: &str| format!("MSG in.c-3-9.1000.fail.1.0.$FI 1 {}\r\n{json}\r\n", json.len());
+        let said = [r#"{"type":"ack"}"#, r#"{"type":"gap"}"#, r#"{"seq":9}"#].map(reply).concat();
+        assert_eq!(
+            events_byte_by_byte(Nats::default(), said.as_bytes()),
+            [Event::Other, confirmed(3..=9, false), confirmed(3..=9, true)]
         );
         let frame = |method, number, multiple| {
             [1, 0, 1, 0, 0, 0, 13, 0, 60, 0, method, 0, 0, 0, 0, 0, 0, 0, number, multiple, 0xce]

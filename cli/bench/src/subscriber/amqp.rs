@@ -19,7 +19,6 @@ const QOS: &[u8] = &[0, 60, 0, 10];
 const CONSUME: &[u8] = &[0, 60, 0, 20];
 const DELIVER: &[u8] = &[0, 60, 0, 60];
 const CONSUMER_TAG: &[u8] = b"\x01c";
-const MULTIPLE: &[u8] = &[1];
 
 pub(crate) struct Amqp {
     wire: Wire,
@@ -28,18 +27,19 @@ pub(crate) struct Amqp {
     topic: String,
     /// Of the message whose body comes next.
     delivery_tag: Cell<u64>,
+    is_cumulative: bool,
     confirmed: Notify,
 }
 
 impl Amqp {
-    pub async fn connect(address: &str, topic: &str) -> anyhow::Result<Self> {
+    pub async fn connect(address: &str, topic: &str, is_cumulative: bool) -> anyhow::Result<Self> {
         let frame_bytes = |input: &[u8]| Some(HEAD_BYTES + input.get(3..HEAD_BYTES)?.get_u32() as usize + 1);
         let wire = Wire::connect(address, frame_bytes).await?;
         let (dialect, mut out) = (publisher::Amqp::transactional(), BytesMut::new());
         dialect.greet(&mut out);
         wire.write(&out).await?;
         let (dialect, topic) = (RefCell::new(dialect), topic.to_owned());
-        Ok(Self { wire, dialect, topic, delivery_tag: Cell::new(0), confirmed: Notify::new() })
+        Ok(Self { wire, dialect, topic, delivery_tag: Cell::new(0), is_cumulative, confirmed: Notify::new() })
     }
 
     fn subscribe(&self, out: &mut BytesMut) {
@@ -79,8 +79,10 @@ impl Subscriber for Amqp {
     }
 
     async fn acknowledge(&self, receipts: Vec<u64>) -> anyhow::Result<()> {
-        let (last, mut out) = (receipts.last().context("nothing to acknowledge")?, BytesMut::new());
-        frame(&mut out, METHOD, 1, &[ACK, &last.to_be_bytes(), MULTIPLE]);
+        let (mut out, skipped) = (BytesMut::new(), if self.is_cumulative { receipts.len() - 1 } else { 0 });
+        for tag in &receipts[skipped..] {
+            frame(&mut out, METHOD, 1, &[ACK, &tag.to_be_bytes(), &[self.is_cumulative.into()]]);
+        }
         frame(&mut out, METHOD, 1, &[TX_COMMIT]);
         self.wire.write(&out).await?;
         self.confirmed.notified().await;

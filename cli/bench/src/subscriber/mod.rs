@@ -6,9 +6,9 @@
 //! | Subscriber | Acknowledgement | Confirmation |
 //! |---|---|---|
 //! | [`Sdk`] | each message, in the SDK's joined requests | the responses |
-//! | [`Nats`] | the last message, under the policy `AckAll` | the reply to it |
+//! | [`Nats`] | each message, or the last under the policy `AckAll` | the reply to the last |
 //! | [`Kafka`] | the next offset | the response to OffsetCommit |
-//! | [`Amqp`] | the last message with `multiple`, in a transaction | `tx.commit-ok` |
+//! | [`Amqp`] | each message, or the last with `multiple`, in a transaction | `tx.commit-ok` |
 
 mod amqp;
 mod kafka;

@@ -15,18 +15,19 @@ const CONFIRMATIONS: &str = "2";
 pub(crate) struct Nats {
     wire: Wire,
     inbox: String,
+    is_cumulative: bool,
     confirmed: Notify,
 }
 
 impl Nats {
-    pub async fn connect(address: &str, topic: &str) -> anyhow::Result<Self> {
+    pub async fn connect(address: &str, topic: &str, is_cumulative: bool) -> anyhow::Result<Self> {
         let wire = Wire::connect(address, frame_bytes).await?;
         let inbox = format!("_INBOX.{:x}", rand::random::<u64>());
         let greeting = format!(
             "CONNECT {{\"verbose\":false}}\r\nSUB {inbox} {CONFIRMATIONS}\r\nSUB delivered.{topic} {DELIVERIES}\r\n"
         );
         wire.write(greeting.as_bytes()).await?;
-        Ok(Self { wire, inbox, confirmed: Notify::new() })
+        Ok(Self { wire, inbox, is_cumulative, confirmed: Notify::new() })
     }
 }
 
@@ -54,8 +55,16 @@ impl Subscriber for Nats {
     }
 
     async fn acknowledge(&self, receipts: Vec<Bytes>) -> anyhow::Result<()> {
-        let last = std::str::from_utf8(receipts.last().context("nothing to acknowledge")?)?;
-        self.wire.write(format!("PUB {last} {} 0\r\n\r\n", self.inbox).as_bytes()).await?;
+        let (last, earlier) = receipts.split_last().context("nothing to acknowledge")?;
+        let mut out = Vec::new();
+        for receipt in earlier.iter().filter(|_| !self.is_cumulative) {
+            out.extend_from_slice(b"PUB ");
+            out.extend_from_slice(receipt);
+            out.extend_from_slice(b" 0\r\n\r\n");
+        }
+        // The server takes them in order, so one reply confirms all.
+        out.extend(format!("PUB {} {} 0\r\n\r\n", std::str::from_utf8(last)?, self.inbox).bytes());
+        self.wire.write(&out).await?;
         self.confirmed.notified().await;
         Ok(())
     }

@@ -8,7 +8,6 @@ mod producers;
 mod tally;
 #[cfg(test)]
 mod tests;
-mod ticks;
 
 use std::time::Duration;
 
@@ -19,12 +18,12 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::producers::{Producer, Slot};
 use self::tally::{SILENCE_MAX, Tally};
-use self::ticks::Ticks;
 use crate::cost::CostSample;
 use crate::latency::Latency;
 use crate::produce::Protocol;
 pub use crate::subscriber::PREFETCH;
 use crate::subscriber::{Amqp, Kafka, Nats, Sdk, Subscriber, consume};
+use crate::ticks::Ticks;
 
 const MESSAGE_BYTES: usize = 1024;
 /// How far unpaced producers may be ahead of the confirmed acknowledgements.
@@ -62,6 +61,8 @@ pub struct PathSpec<'a> {
     pub protocol: Protocol,
     pub endpoint: &'a str,
     pub topic: &'a str,
+    /// Whether NATS and RabbitMQ get one acknowledgement for all messages up to the last, instead of one for each.
+    pub has_cumulative_acks: bool,
     /// The servers, whose CPU time is counted.
     pub pids: &'a [u32],
     /// A backlog has neither a warm-up nor a duration.
@@ -86,12 +87,12 @@ pub struct PathReport {
 }
 
 pub async fn run(spec: &PathSpec<'_>) -> anyhow::Result<PathReport> {
-    let PathSpec { protocol, endpoint, topic, .. } = *spec;
+    let PathSpec { protocol, endpoint, topic, has_cumulative_acks, .. } = *spec;
     let slots = Producer::connect_all(protocol, endpoint, topic, spec.load == PathLoad::Transactions).await?;
     match protocol {
         Protocol::Grpc | Protocol::MinimalGrpc => measure(spec, slots, Sdk::connect(endpoint, topic)).await,
-        Protocol::Nats => measure(spec, slots, Nats::connect(endpoint, topic)).await,
-        Protocol::Amqp => measure(spec, slots, Amqp::connect(endpoint, topic)).await,
+        Protocol::Nats => measure(spec, slots, Nats::connect(endpoint, topic, has_cumulative_acks)).await,
+        Protocol::Amqp => measure(spec, slots, Amqp::connect(endpoint, topic, has_cumulative_acks)).await,
         Protocol::Kafka => measure(spec, slots, Kafka::connect(endpoint, topic, MESSAGE_BYTES)).await,
         Protocol::Remoting => bail!("there is no subscriber for the protocol {protocol:?}"),
     }

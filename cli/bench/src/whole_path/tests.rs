@@ -44,8 +44,16 @@ impl Subscriber for Receiver {
 async fn pass(load: PathLoad, fault: Fault, confirms_after: Duration) -> anyhow::Result<PathReport> {
     let (sender, queue) = mpsc::unbounded_channel();
     let (warm_up, duration) = (Duration::from_millis(150), Duration::from_secs(1));
-    let spec =
-        PathSpec { load, protocol: Protocol::Nats, endpoint: "", topic: "", pids: &[], warm_up, duration };
+    let spec = PathSpec {
+        load,
+        protocol: Protocol::Nats,
+        endpoint: "",
+        topic: "",
+        has_cumulative_acks: false,
+        pids: &[],
+        warm_up,
+        duration,
+    };
     let receiver = Receiver { queue: Mutex::new(queue), confirms_after };
     measure(&spec, vec![Sender(sender, fault); 100], async { Ok(receiver) }).await
 }

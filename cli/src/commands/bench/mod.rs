@@ -26,7 +26,7 @@ use ledgermq_bench::cost::CostSample;
 use ledgermq_bench::delayed::{self, DelayedSpec};
 use ledgermq_bench::disk::{self, Disk};
 use ledgermq_bench::end_to_end::{self, EndToEndSpec};
-use ledgermq_bench::produce::{self, ProduceSpec};
+use ledgermq_bench::produce::{self, ProduceSpec, Spread};
 use ledgermq_client::Client;
 use ledgermq_proto::admin::CreateTopicRequest;
 use ledgermq_proto::rocketmq::MessageType;
@@ -38,7 +38,7 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Measure send throughput with a fixed number of requests in flight.
+    /// Measure send throughput with a fixed number of requests in flight, or latency at a fixed rate.
     Produce(ProduceArgs),
     /// Measure receive and acknowledgement throughput.
     Consume(ConsumeArgs),
@@ -112,6 +112,10 @@ pub struct ProduceArgs {
     /// Requests in flight per producer.
     #[arg(long, default_value_t = 64)]
     in_flight: usize,
+    /// Send this many evenly spread requests per second, however many are in flight. Latency counts from the time
+    /// when a request was due.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "in_flight")]
+    rate: Option<u32>,
     /// Number of producers, each with its own connection.
     #[arg(long, default_value_t = 8)]
     producers: usize,
@@ -245,7 +249,8 @@ async fn produce(arguments: &ProduceArgs) -> anyhow::Result<Value> {
     let mut samples = Samples::new(run);
     let report = {
         let (start, end) = samples.both();
-        produce::run(&spec, start, end).await?
+        produce::run_spread(&spec, Spread { per_second: arguments.rate, ..Spread::default() }, start, end)
+            .await?
     };
     let cost = samples.cost(report.messages)?;
     Ok(json!({
@@ -253,6 +258,7 @@ async fn produce(arguments: &ProduceArgs) -> anyhow::Result<Value> {
         "message_size_bytes": arguments.message_size,
         "producers": arguments.producers,
         "in_flight": arguments.in_flight,
+        "rate": arguments.rate,
         "batch": arguments.batch,
         "result": report,
         "server_cost": cost,

@@ -30,9 +30,9 @@ pub struct ClusterArgs {
     /// Parent directory for the cluster's files. Choose one on the disk to measure.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Worker threads per broker; 0 means one per core.
-    #[arg(long, default_value_t = 1)]
-    worker_threads: usize,
+    /// Worker threads per broker; 0 means one per core, as a broker does by default [default: 0 in `compare`, otherwise 1].
+    #[arg(long)]
+    pub worker_threads: Option<usize>,
     /// Number of broker groups on the three brokers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=32))]
     pub groups: u32,
@@ -84,7 +84,7 @@ pub async fn on_cluster_of<T, F: Future<Output = anyhow::Result<T>>>(
     let dir = arguments.new_dir()?;
     let disk = disk::measure(dir.path())?;
     let mut plan = ClusterPlan::new(binary.to_owned(), dir.path());
-    plan.worker_threads = arguments.worker_threads;
+    plan.worker_threads = arguments.worker_threads.unwrap_or(1);
     plan.groups = arguments.groups;
     plan.segment_size_bytes = SEGMENT_SIZE_BYTES / u64::from(arguments.groups.next_power_of_two());
     plan.broker_settings = arguments.settings.clone();

@@ -154,9 +154,20 @@ impl PeerCluster {
         self.ask_until_answered(&["topic"]).await.map(drop)
     }
 
+    /// Creates one topic for each partition, and returns their leaders' endpoints and their names.
+    pub async fn open_partitions(&self) -> anyhow::Result<Vec<(String, String)>> {
+        let said = self.ask_until_answered(&["partitions"]).await?;
+        let partition = |(index, node): (usize, &str)| {
+            let node = node.parse().with_context(|| format!("cannot parse the reported leaders {said:?}"))?;
+            Ok((self.address(node), format!("bench-{index}")))
+        };
+        said.lines().enumerate().map(partition).collect()
+    }
+
     /// Creates the topic of the whole path and its consumer group, and returns the endpoint for their clients.
-    pub async fn open_path(&mut self, prefetch: usize) -> anyhow::Result<String> {
-        let said = self.ask_until_answered(&["path", &prefetch.to_string()]).await?;
+    pub async fn open_path(&mut self, prefetch: usize, has_cumulative_acks: bool) -> anyhow::Result<String> {
+        let policy = if has_cumulative_acks { "all" } else { "explicit" };
+        let said = self.ask_until_answered(&["path", &prefetch.to_string(), policy]).await?;
         let node = said.parse().with_context(|| format!("cannot parse the reported node {said:?}"))?;
         if node == PROXY {
             self.start_proxy().await?;

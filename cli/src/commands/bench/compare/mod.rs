@@ -21,12 +21,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
+use ledgermq_bench::conditions::{SlowSyncs, delay_loopback};
 use ledgermq_bench::failover::{self, FailoverReport};
 use ledgermq_bench::produce::Protocol;
 use ledgermq_bench::whole_path::PREFETCH;
 use ledgermq_client::{Client, ClientOptions};
 use ledgermq_proto::admin::CreateTopicRequest;
 use ledgermq_proto::rocketmq::MessageType;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use serde_json::json;
 
@@ -72,6 +74,15 @@ pub struct CompareArgs {
     /// is still rising after 80 s.
     #[arg(long, default_value = "40s", value_parser = seconds, value_name = "TIME")]
     jvm_warm_up: u64,
+    /// Messages per second of the evenly spread load.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..))]
+    send_rate: u32,
+    /// Add this many milliseconds to every sync of every broker during the measurements.
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    sync_delay_ms: Option<u64>,
+    /// Add this many milliseconds to every round trip, among the nodes and to their clients. Needs root and `ip`.
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    round_trip_ms: Option<u64>,
     #[command(flatten)]
     path: PathArgs,
     /// Write a chart of latency against load to this file, as SVG.
@@ -111,6 +122,8 @@ struct Turn {
     broker: String,
     round: u32,
     acknowledged_means: &'static str,
+    /// Of all its processes, with `--sync-delay-ms`.
+    delayed_syncs: Option<u64>,
     #[serde(flatten)]
     results: Results,
 }
@@ -124,11 +137,26 @@ struct Results {
     failover: Option<FailoverReport>,
 }
 
-pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
+impl Results {
+    fn new(idle_cpu_percent: Option<f64>, loads: Vec<Measured>) -> Self {
+        Self { idle_cpu_percent, loads, whole_path: Vec::new(), failover: None }
+    }
+}
+
+pub async fn run(mut arguments: CompareArgs) -> anyhow::Result<ExitCode> {
     ensure!(arguments.duration > 0, "--duration is 0; it must be at least 1s");
+    arguments.cluster.worker_threads.get_or_insert(0);
+    // For the fleet. The brokers inherit it.
+    let open_files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: open_files.maximum, ..open_files })
+        .context("cannot raise the limit on open files")?;
     let [duration, jvm_warm_up] = [arguments.duration, arguments.jvm_warm_up].map(Duration::from_secs);
-    let mut plan =
-        Plan::new(&arguments.only, duration, PathPlan::new(&arguments.path, duration, jvm_warm_up))?;
+    let mut plan = Plan::new(
+        &arguments.only,
+        duration,
+        arguments.send_rate,
+        PathPlan::new(&arguments.path, duration, jvm_warm_up),
+    )?;
     if let Some(file) = &arguments.chart {
         ensure!(!plan.path.rates().is_empty(), "--chart needs the latency workloads; add --only latency");
         let has_parent = std::path::absolute(file)?.parent().is_some_and(Path::is_dir);
@@ -163,6 +191,12 @@ pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
         "none of the brokers can run these workloads; change --only or --protocols"
     );
     let disk = ledgermq_bench::disk::measure(scratch.path())?;
+    // The installations above need the real network.
+    if let Some(ms) = arguments.round_trip_ms {
+        delay_loopback(Duration::from_millis(ms)).context("--round-trip-ms")?;
+    }
+    let slow_syncs = arguments.sync_delay_ms.map(|ms| SlowSyncs::install(Duration::from_millis(ms)));
+    plan.slow_syncs = slow_syncs.transpose().context("--sync-delay-ms")?;
     let (mut turns, mut exit) = (Vec::new(), ExitCode::SUCCESS);
     for (round, contender) in alternating(&contenders, arguments.rounds) {
         output::note(format_args!("round {round} of {}: {}", arguments.rounds, contender.name));
@@ -171,10 +205,11 @@ pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
             _ = crate::commands::asked_to_stop() => anyhow::bail!("interrupted"),
             results = contender.turn(&arguments, &plan, &tools) => results,
         };
+        let delayed_syncs = plan.slow_syncs.as_ref().map(SlowSyncs::switch_off);
         match results {
             Ok(results) => {
                 let (broker, acknowledged_means) = (contender.name.clone(), contender.promise());
-                turns.push(Turn { broker, round, acknowledged_means, results });
+                turns.push(Turn { broker, round, acknowledged_means, delayed_syncs, results });
             }
             Err(error) => {
                 output::note(format_args!("{}: {error:#}", contender.name));
@@ -184,9 +219,20 @@ pub async fn run(arguments: CompareArgs) -> anyhow::Result<ExitCode> {
     }
     let names: Vec<&str> = contenders.iter().map(|contender| contender.name.as_str()).collect();
     if arguments.json {
-        output::line(json!({ "disk": disk_as_json(&disk), "turns": turns }))?;
+        output::line(json!({
+            "disk": disk_as_json(&disk),
+            "sync_delay_ms": arguments.sync_delay_ms,
+            "round_trip_ms": arguments.round_trip_ms,
+            "cumulative_acks": plan.path.has_cumulative_acks,
+            "turns": turns,
+        }))?;
     } else {
         output::line(disk_in_words(&disk))?;
+        for (what, ms) in [("sync", arguments.sync_delay_ms), ("round trip", arguments.round_trip_ms)] {
+            if let Some(ms) = ms {
+                output::line(format_args!("added to each {what}: {ms} ms"))?;
+            }
+        }
         let whole_path = report::whole_path(&names, &turns, &plan.path);
         let tables = [report::rates(&names, &turns, &disk), whole_path, report::others(&names, &turns)];
         for table in tables.iter().filter(|table| !table.is_empty()) {
@@ -282,8 +328,10 @@ async fn own_turn(contender: &Contender, own: OwnCluster, plan: &Plan) -> anyhow
     client.admin().create_topic(partitioned).await.context("cannot create a topic")?;
     drop(client);
     let endpoints = own.endpoints_for(protocol);
-    let target = Target { protocol, endpoint: &endpoints[0], pids: &own.pids, dir: &own.dir };
-    let mut results = plan.measure(&target).await?;
+    let target =
+        Target { protocol, endpoint: &endpoints[0], partitions: &[], pids: &own.pids, dir: &own.dir };
+    plan.slow_down();
+    let mut results = Results::new(plan.measure_idle(&target).await?, plan.measure_loads(&target).await?);
     if plan.path.has_work_for(contender) {
         path::create_topics(&own.endpoint).await?;
         results.whole_path = plan.path.measure(contender, &target).await?;
@@ -306,14 +354,21 @@ async fn peer_turn(
     let mut cluster = PeerCluster::new(peer, dir, tools)?;
     cluster.start().await?;
     let (endpoint, pids) = (cluster.endpoints(cluster.leader().await?).remove(0), cluster.pids());
-    let target = Target { protocol: peer.protocol, endpoint: &endpoint, pids: &pids, dir };
+    let target = Target { protocol: peer.protocol, endpoint: &endpoint, partitions: &[], pids: &pids, dir };
     if peer.is_on_jvm && plan.has_work_for(peer.protocol) {
         plan.warm_up(&target, jvm_warm_up).await?;
         wait_for_quiet(dir).await;
     }
-    let mut results = plan.measure(&target).await?;
+    plan.slow_down();
+    // Before further partitions add to it.
+    let idle_cpu_percent = plan.measure_idle(&target).await?;
+    let partitions =
+        if plan.needs_partitions(peer.protocol) { cluster.open_partitions().await? } else { Vec::new() };
+    let loads = plan.measure_loads(&Target { partitions: &partitions, ..target }).await?;
+    let mut results = Results::new(idle_cpu_percent, loads);
     if plan.path.has_work_for(contender) {
-        let (endpoint, pids) = (cluster.open_path(PREFETCH).await?, cluster.pids());
+        let (endpoint, pids) =
+            (cluster.open_path(PREFETCH, plan.path.has_cumulative_acks).await?, cluster.pids());
         let target = Target { endpoint: &endpoint, pids: &pids, ..target };
         results.whole_path = plan.path.measure(contender, &target).await?;
         cluster.close_path()?;

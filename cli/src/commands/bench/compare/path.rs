@@ -38,6 +38,10 @@ pub struct PathArgs {
         value_parser = clap::value_parser!(u32).range(1..)
     )]
     rates: Vec<u32>,
+    /// Let NATS and RabbitMQ acknowledge all messages up to the last at once. By default they acknowledge each
+    /// message, as LedgerMQ does over gRPC. Kafka's protocol always commits offsets.
+    #[arg(long)]
+    cumulative_acks: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,6 +71,7 @@ pub struct PathMeasured {
 pub struct PathPlan {
     /// With their names. The fixed rates ascend.
     pub loads: Vec<(String, Kind)>,
+    pub has_cumulative_acks: bool,
     duration: Duration,
     jvm_warm_up: Duration,
     /// Runs the Java SDK. It has no nodes.
@@ -85,7 +90,7 @@ impl PathPlan {
         }));
         loads.push(named("transactions", Kind::Driven(PathLoad::Transactions)));
         loads.push(named("RocketMQ Java SDK", Kind::JavaSdk));
-        Self { loads, duration, jvm_warm_up, java_sdk: None }
+        Self { loads, has_cumulative_acks: arguments.cumulative_acks, duration, jvm_warm_up, java_sdk: None }
     }
 
     pub fn names(&self) -> impl Iterator<Item = &str> {
@@ -133,7 +138,7 @@ impl PathPlan {
             // What a broker still has to write of one load is not held against the next.
             wait_for_quiet(target.dir).await;
             let report = match kind {
-                Kind::Driven(load) => drive(*load, target, self.duration).await,
+                Kind::Driven(load) => self.drive(*load, target, self.duration).await,
                 Kind::JavaSdk => self.run_java_sdk(target).await,
             };
             measured.push(PathMeasured { name: name.clone(), report: report.with_context(|| name.clone())? });
@@ -153,7 +158,7 @@ impl PathPlan {
         let is_on_jvm = matches!(contender.kind, super::Kind::Peer(peer) if peer.is_on_jvm);
         let duration = if is_on_jvm { self.jvm_warm_up } else { Duration::ZERO };
         for load in &loads {
-            drive(*load, target, duration / loads.len() as u32).await?;
+            self.drive(*load, target, duration / loads.len() as u32).await?;
         }
         Ok(())
     }
@@ -169,14 +174,29 @@ impl PathPlan {
         serde_json::from_str(output.lines().next_back().unwrap_or_default())
             .with_context(|| format!("cannot parse the report {output:?}"))
     }
-}
 
-async fn drive(load: PathLoad, target: &Target<'_>, duration: Duration) -> anyhow::Result<PathReport> {
-    let Target { protocol, endpoint, pids, .. } = *target;
-    let has_half_messages = load == PathLoad::Transactions && protocol == Protocol::Grpc;
-    let topic = if has_half_messages { HALF_MESSAGE_TOPIC } else { TOPIC };
-    Box::pin(whole_path::run(&PathSpec { load, protocol, endpoint, topic, pids, warm_up: WARM_UP, duration }))
-        .await
+    async fn drive(
+        &self,
+        load: PathLoad,
+        target: &Target<'_>,
+        duration: Duration,
+    ) -> anyhow::Result<PathReport> {
+        let Target { protocol, endpoint, pids, .. } = *target;
+        let has_half_messages = load == PathLoad::Transactions && protocol == Protocol::Grpc;
+        let topic = if has_half_messages { HALF_MESSAGE_TOPIC } else { TOPIC };
+        let has_cumulative_acks = self.has_cumulative_acks;
+        let spec = PathSpec {
+            load,
+            protocol,
+            endpoint,
+            topic,
+            has_cumulative_acks,
+            pids,
+            warm_up: WARM_UP,
+            duration,
+        };
+        Box::pin(whole_path::run(&spec)).await
+    }
 }
 
 /// In a cluster of LedgerMQ.

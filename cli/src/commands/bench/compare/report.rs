@@ -40,6 +40,7 @@ pub(super) fn rates(brokers: &[&str], turns: &[Turn], disk: &Disk) -> Table {
         "WRITTEN PER\nPAYLOAD BYTE",
         "3 × PAYLOAD\n÷ DISK",
         "FAILED",
+        "BEST LAYOUT",
     ];
     header.extend(others.map(str::to_owned));
     let mut table = Table::new();
@@ -69,11 +70,19 @@ pub(super) fn rates(brokers: &[&str], turns: &[Turn], disk: &Disk) -> Table {
                 figure(middle(|it| it.written_bytes_per_payload_byte), 1),
                 figure(REPLICAS * payload / disk.sequential_bytes_per_second, 2),
                 results.iter().map(|(_, it)| failed(it)).sum::<u64>().to_string(),
+                layouts_of(&results),
             ]);
             table.add_row(row);
         }
     }
     table
+}
+
+/// Those that were the best in some round.
+fn layouts_of(results: &[(u32, &Measured)]) -> String {
+    let tried_several = results.iter().filter(|(_, it)| !it.other_layouts.is_empty());
+    let names = tried_several.map(|(_, it)| if it.layout.is_empty() { "1 partition" } else { &it.layout });
+    Vec::from_iter(std::collections::BTreeSet::from_iter(names)).join("; ")
 }
 
 fn rates_of(results: &[(u32, &Measured)]) -> Vec<(u32, f64)> {
@@ -167,8 +176,14 @@ pub(super) fn curves<'a>(brokers: &[&'a str], turns: &[Turn], plan: &PathPlan) -
 /// The promise, the idle cost and the failovers of each broker.
 pub(super) fn others(brokers: &[&str], turns: &[Turn]) -> Table {
     let mut table = Table::new();
-    let header =
-        ["BROKER", "DURABILITY OF AN ACK", "IDLE: % OF A CORE", "LEADER KILLED: GAPS ms", "FAILED ATTEMPTS"];
+    let header = [
+        "BROKER",
+        "DURABILITY OF AN ACK",
+        "IDLE: % OF A CORE",
+        "LEADER KILLED: GAPS ms",
+        "FAILED ATTEMPTS",
+        "DELAYED SYNCS",
+    ];
     table.load_preset(presets::NOTHING).set_header(header);
     for broker in brokers {
         let turns: Vec<&Turn> = turns.iter().filter(|turn| turn.broker == *broker).collect();
@@ -180,6 +195,7 @@ pub(super) fn others(brokers: &[&str], turns: &[Turn]) -> Table {
             figure(median(turns.iter().filter_map(|turn| turn.results.idle_cpu_percent)), 1),
             failovers().map(|failover| figure(failover.gap_ms, 0)).collect::<Vec<_>>().join(", "),
             failovers().map(|failover| failover.failed.to_string()).collect::<Vec<_>>().join(", "),
+            figure(median(turns.iter().filter_map(|turn| Some(turn.delayed_syncs? as f64))), 0),
         ]);
     }
     table

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 const TICK: Duration = Duration::from_millis(1);
 
-pub(super) struct Ticks {
+pub(crate) struct Ticks {
     timer: AsyncFd<File>,
     /// The time of tick 0.
     start: Instant,
