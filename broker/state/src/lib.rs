@@ -126,6 +126,7 @@ pub use delivery::leases::RELEASED_CLIENT_INVISIBLE_MS;
 pub use delivery::members::{JoinedMember, QueueLock};
 pub use delivery::offsets::OffsetState;
 pub use delivery::planner::left::{HOLES_OF_QUEUE_MAX, LeftPlaces, OthersWant};
+pub use delivery::planner::memory::FilterMemory;
 pub use delivery::planner::order::{ORDER_SCAN_ENTRIES_MAX, OrderOf, OrderedPlan, PlannedInOrder};
 pub use delivery::planner::{
     LeasePlan, PLAN_SCAN_ENTRIES_MAX, PLAN_SKIPPED_ENTRIES_MIN, PlannedMessage, QueueChoice, ReceiveRequest,

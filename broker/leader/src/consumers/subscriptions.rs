@@ -33,7 +33,8 @@ use futures_util::future::join_all;
 use ledgermq_common::Term;
 use ledgermq_edge::request::{Code, Filter, Refused};
 use ledgermq_state::{
-    ClientHash, ConsumerGroupId, LeftPlaces, OthersWant, SetFilters, StoredMessage, TagFilter, TopicId, Typed,
+    ClientHash, ConsumerGroupId, FilterMemory, LeftPlaces, OthersWant, SetFilters, StoredMessage, TagFilter,
+    TopicId, Typed,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -123,9 +124,28 @@ struct Subscribed {
 struct HeldFilter {
     wanted: Arc<Wanted>,
     left: Arc<LeftPlaces>,
+    examined: Examined,
     members: BTreeMap<ClientHash, Member>,
     /// It may have members that are not remembered: held until then at least.
     held_until: Option<Instant>,
+}
+
+/// What the plans for a filter have examined, and the conditions under which that holds.
+#[derive(Debug, Default)]
+struct Examined {
+    memory: Arc<FilterMemory>,
+    others: Vec<Arc<Wanted>>,
+    is_fifo: bool,
+}
+
+impl Examined {
+    fn memory(&mut self, others: &[Arc<Wanted>], is_fifo: bool) -> Arc<FilterMemory> {
+        if self.is_fifo != is_fifo || !self.others.iter().map(Arc::as_ptr).eq(others.iter().map(Arc::as_ptr))
+        {
+            *self = Self { memory: Arc::default(), others: others.to_vec(), is_fifo };
+        }
+        Arc::clone(&self.memory)
+    }
 }
 
 #[derive(Debug)]
@@ -152,6 +172,8 @@ pub(crate) struct Conflict {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Others {
     pub plan: OthersWant,
+    /// Of the receives with its own filter.
+    pub memory: Arc<FilterMemory>,
     wanted: Vec<Arc<Wanted>>,
 }
 
@@ -164,7 +186,13 @@ impl Others {
 
 impl HeldFilter {
     fn new(wanted: Wanted) -> Self {
-        Self { wanted: Arc::new(wanted), left: Arc::default(), members: BTreeMap::new(), held_until: None }
+        Self {
+            wanted: Arc::new(wanted),
+            left: Arc::default(),
+            examined: Examined::default(),
+            members: BTreeMap::new(),
+            held_until: None,
+        }
     }
 }
 
@@ -285,16 +313,17 @@ impl Subscriptions {
     }
 
     /// What the members with other filters want.
-    fn others(&self, key: Key, own: &FilterText) -> Others {
-        let term_filters = self.term_filters.lock();
-        let Some(subscribed) = term_filters.known.get(&key).filter(|subscribed| subscribed.differs()) else {
-            return Others::default();
-        };
-        let left = subscribed.filters.get(own).map(|held| Arc::clone(&held.left)).unwrap_or_default();
-        let others = subscribed.filters.iter().filter(|(text, _)| *text != own);
+    fn others(&self, key: Key, own: &FilterText, is_fifo: bool) -> Others {
+        let mut term_filters = self.term_filters.lock();
+        let Some(subscribed) = term_filters.known.get_mut(&key) else { return Others::default() };
+        let others = subscribed.filters.iter().filter(|(text, _)| subscribed.differs() && *text != own);
         let wanted: Vec<Arc<Wanted>> = others.map(|(_, held)| Arc::clone(&held.wanted)).collect();
         let tags: Vec<TagFilter> = wanted.iter().map(|wanted| wanted.tags()).collect();
-        Others { plan: OthersWant { tags, left }, wanted }
+        let held = subscribed.filters.get_mut(own);
+        let (left, memory) = held
+            .map(|held| (Arc::clone(&held.left), held.examined.memory(&wanted, is_fifo)))
+            .unwrap_or_default();
+        Others { plan: OthersWant { tags, left }, memory, wanted }
     }
 
     /// What the log should say of a group and topic: nothing while all agree.
@@ -499,14 +528,19 @@ pub(crate) struct Membership<'h> {
 }
 
 impl Membership<'_> {
+    /// The same for the same filter.
+    pub fn filter_text(&self) -> &str {
+        &self.text.0
+    }
+
     /// What the other members want, now.
-    pub async fn others(&self) -> Result<Others, Ended> {
+    pub async fn others(&self, is_fifo: bool) -> Result<Others, Ended> {
         let subscriptions = &self.consumers.subscriptions;
         if !subscriptions.has_joined(self.consumers.kernel.term(), self.key, self.client, &self.text) {
             // Leadership went and came back while it waited.
             count_in(self.consumers, self.key, (self.client, self.client_id), self.filter).await?;
         }
-        Ok(subscriptions.others(self.key, &self.text))
+        Ok(subscriptions.others(self.key, &self.text, is_fifo))
     }
 }
 

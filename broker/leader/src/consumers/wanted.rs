@@ -25,9 +25,8 @@ use ledgermq_state::{StoredMessage, TagFilter};
 
 /// Messages that one look reads for an SQL filter, and at most skips with one entry of the log.
 pub(crate) const SQL_EXAMINED_MAX: u32 = 512;
-/// Unwanted messages are worth an entry in the log once there are this many, or when the poll ends;
-/// until then they are read again at each look.
-pub(crate) const SQL_SKIPPED_MIN: usize = 128;
+/// Unwanted messages are worth an entry in the log once there are this many, or when the poll ends.
+pub(crate) const SQL_SKIPPED_MIN: u64 = 128;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Wanted {

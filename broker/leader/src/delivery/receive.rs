@@ -40,7 +40,7 @@ use ledgermq_edge::request::{
 use ledgermq_state as state;
 use ledgermq_state::{
     AttemptHash, ClientHash, ConsumerGroupView, Granted, HOLES_OF_QUEUE_MAX, IndexEntry, LeasePlan,
-    QueueChoice, StoredMessage, TopicView, Typed,
+    PLAN_SKIPPED_ENTRIES_MIN, QueueChoice, StoredMessage, TopicView, Typed,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -56,9 +56,9 @@ use crate::consumers::wanted::{SQL_EXAMINED_MAX, SQL_SKIPPED_MIN, Wanted};
 use crate::coordinator::mode;
 use crate::kernel::delivered::{self, DeliveryInfo, delivered};
 use crate::kernel::errors::{Ended, refused};
-use crate::kernel::long_poll::{self, LongPoll};
+use crate::kernel::long_poll::{self, LongPoll, Wakeup as _};
 use crate::kernel::records::{letter_at, message_bytes, read_record};
-use crate::kernel::waiters::{PollingFull, Waiter};
+use crate::kernel::waiters::{PollingFull, Selection, Waiter};
 use crate::kernel::{Kernel, shared_entries};
 use crate::topics::topic_config;
 
@@ -84,6 +84,8 @@ struct Poll<'a> {
     has_letters: bool,
     /// A client reads lite topics by name, whatever others of its group read.
     membership: Option<Membership<'a>>,
+    /// Set once it has found nothing.
+    waiter: Option<Arc<Waiter>>,
     /// What the answer holds.
     sent_deliveries: Mutex<Vec<SentDelivery>>,
     /// Set once the answer has leases that the leader renews.
@@ -158,6 +160,7 @@ async fn take(
         is_lite,
         has_letters: false,
         membership,
+        waiter: None,
         sent_deliveries,
         in_flight: None,
     };
@@ -235,7 +238,7 @@ impl<'a> Poll<'a> {
 
     /// Messages, or none when the time is up or the process leaves.
     async fn until(&mut self, ends: Instant) -> Result<Vec<Delivered>, Ended> {
-        let mut poll = LongPoll::new(&self.delivery.kernel, ends, None::<Waiter>);
+        let mut poll = LongPoll::new(&self.delivery.kernel, ends, None::<Arc<Waiter>>);
         while poll.next().await? {
             group_options::check_consume(&self.delivery.kernel, &self.consumer_group, false)?;
             group_options::check_topic(&self.delivery.kernel, &self.consumer_group, &self.topic.name)?;
@@ -245,15 +248,15 @@ impl<'a> Poll<'a> {
                 None => Box::pin(self.wait_for_quota(&mut poll, ends)).await?,
             };
             let Some(grant) = grant else { return Ok(Vec::new()) };
-            match self.look_within(grant, SQL_SKIPPED_MIN).await? {
-                Look::Delivered { messages, more } => {
-                    if more || self.is_restricted() {
-                        self.delivery.kernel.waiters.leases_released(self.consumer_group.id, self.topic.id);
-                    }
-                    return Ok(messages);
-                }
+            let skipped_min = match self.wanted {
+                Wanted::Tags(_) => PLAN_SKIPPED_ENTRIES_MIN,
+                Wanted::Sql(_) => SQL_SKIPPED_MIN,
+            };
+            match self.look_within(grant, skipped_min).await? {
+                Look::Delivered(messages) => return Ok(messages),
                 _ if poll.is_over() => break,
                 Look::Paused => {
+                    self.step_aside();
                     Box::pin(poll.wait_for(ends, delivery.gate.opened())).await?;
                     poll.check_again_now();
                     continue;
@@ -272,42 +275,55 @@ impl<'a> Poll<'a> {
                 poll.check_again_now();
                 continue;
             };
-            // What this filter does not want, another consumer may.
-            if !self.wanted.is_everything() || self.is_restricted() {
-                waiter.pass_on();
-            }
-            if let Some(wait) = self.until_next_expiry() {
+            if waiter.is_first()
+                && let Some(wait) = self.until_next_expiry()
+            {
                 poll.check_again_within(wait);
             }
         }
         if poll.is_stopping() { Ok(Vec::new()) } else { Box::pin(self.final_attempt()).await }
     }
 
-    fn register(&self) -> Result<Waiter, PollingFull> {
-        let (topic, group) = (self.topic.id, self.consumer_group.id);
-        if self.is_lite {
-            self.delivery.kernel.waiters.register_lite(topic, group, self.client)
-        } else {
-            self.delivery.kernel.waiters.register(topic, group)
+    fn register(&mut self) -> Result<Arc<Waiter>, PollingFull> {
+        let (topic, group, waiters) = (self.topic.id, self.consumer_group.id, &self.delivery.kernel.waiters);
+        let waiter = match &self.membership {
+            None => waiters.register_lite(topic, group, self.client)?,
+            Some(membership) => {
+                let selection = Selection::Receive {
+                    filter: membership.filter_text().into(),
+                    is_fifo: self.consumer_group.settings.fifo,
+                    in_queue_order: self.request.options.in_queue_order,
+                };
+                waiters.register(topic, group, self.request.options.queue, selection)?
+            }
+        };
+        Ok(Arc::clone(self.waiter.insert(Arc::new(waiter))))
+    }
+
+    /// Other receives must not wait behind one that waits for something else than a message.
+    fn step_aside(&self) {
+        if let Some(waiter) = &self.waiter {
+            waiter.step_aside();
         }
     }
 
     /// `None` if the poll ends first. It counts against the limits on waiters meanwhile.
     async fn wait_for_quota(
-        &self,
-        poll: &mut LongPoll<'_, Option<Waiter>>,
+        &mut self,
+        poll: &mut LongPoll<'_, Option<Arc<Waiter>>>,
         ends: Instant,
     ) -> Result<Option<Grant<'a>>, Ended> {
-        match &poll.wakeup {
-            // Another consumer of the group may have quota left.
-            Some(waiter) => waiter.pass_on(),
-            None => poll.wakeup = Some(self.register()?),
+        if poll.wakeup.is_none() {
+            poll.wakeup = Some(self.register()?);
         }
+        self.step_aside();
         let delivery = self.delivery;
-        Ok(poll.wait_for(ends, delivery.kernel.quotas.grant(&self.consumer)).await?)
+        let grant = poll.wait_for(ends, delivery.kernel.quotas.grant(&self.consumer)).await?;
+        poll.wakeup.arm();
+        Ok(grant)
     }
 
-    async fn look_within(&mut self, grant: Grant<'_>, skipped_min: usize) -> Result<Look, Ended> {
+    async fn look_within(&mut self, grant: Grant<'_>, skipped_min: u64) -> Result<Look, Ended> {
         let in_flight = match self.request.auto_renew.then(|| self.delivery.gate.try_enter()) {
             Some(None) => return Ok(Look::Paused),
             entered => entered.flatten(),
@@ -316,16 +332,11 @@ impl<'a> Poll<'a> {
         self.has_letters = self.topic.name.starts_with(DEAD_LETTER_TOPIC_PREFIX)
             || self.delivery.kernel.state.has_redrives(self.consumer_group.id, self.topic.id);
         let look = self.look(skipped_min).await?;
-        if let Look::Delivered { messages, .. } = &look {
+        if let Look::Delivered(messages) = &look {
             grant.settle(messages);
             self.in_flight = in_flight;
         }
         Ok(look)
-    }
-
-    /// Whether the options exclude messages that another receive of the group can take.
-    fn is_restricted(&self) -> bool {
-        self.request.options.queue.is_some() || self.request.options.in_queue_order
     }
 
     fn queues(&self) -> QueueChoice {
@@ -348,48 +359,38 @@ impl<'a> Poll<'a> {
         };
         let Some(grant) = grant else { return Ok(Vec::new()) };
         match self.look_within(grant, 1).await? {
-            Look::Delivered { messages, .. } => Ok(messages),
+            Look::Delivered(messages) => Ok(messages),
             Look::Again | Look::Nothing | Look::Paused => Ok(Vec::new()),
         }
     }
 
     /// Unwanted messages alone are put behind the group from `skipped_min` on.
-    async fn look(&self, skipped_min: usize) -> Result<Look, Ended> {
+    async fn look(&self, skipped_min: u64) -> Result<Look, Ended> {
         if self.is_lite {
             return Box::pin(self.look_lite()).await;
         }
         let others = match &self.membership {
-            Some(membership) => membership.others().await?,
+            Some(membership) => membership.others(self.consumer_group.settings.fifo).await?,
             None => Others::default(),
         };
         if self.consumer_group.settings.fifo || self.request.options.in_queue_order {
             return Box::pin(self.look_in_order(skipped_min, &others)).await;
         }
-        let Some(mut plan) = self.plan(&others).await else { return Ok(Look::Nothing) };
+        let Some(mut plan) = self.plan(skipped_min, &others).await else { return Ok(Look::Nothing) };
         let mut records = Records::default();
         let mut is_left = false;
         if !self.wanted.is_everything() {
-            let compared = self.compare(&mut plan, &mut records, &others);
-            is_left = compared.is_left;
-            let is_worth_it = match self.wanted {
-                Wanted::Sql(_) => {
-                    compared.found > 0 || compared.rejected >= skipped_min || plan.passes_gaps()
-                }
-                Wanted::Tags(_) => true,
-            };
-            if !is_worth_it {
-                // Nobody is woken for it, but for what is theirs: two such receives would wake each
-                // other for ever. The next in line is asked by passing on.
-                plan.settle();
+            is_left = self.compare(&mut plan, &mut records, &others);
+            if matches!(self.wanted, Wanted::Sql(_)) && !plan.is_worth_proposing(skipped_min) {
+                plan.postpone();
                 self.wake_others(is_left);
                 return Ok(Look::Nothing);
             }
         }
         let planned: Vec<_> = plan.messages().iter().map(|m| ((m.queue, m.offset), m.entry)).collect();
-        let more = planned.len() >= self.batch as usize || fills_answer(&planned);
         let granted = self.lease(plan).await;
         self.wake_others(is_left);
-        self.deliver(granted?, &planned, records, more)
+        self.deliver(granted?, &planned, records)
     }
 
     /// What was found to be for others is free for them from here on.
@@ -405,9 +406,9 @@ impl<'a> Poll<'a> {
         granted: Vec<Granted>,
         planned: &[(QueuePlace, IndexEntry)],
         mut records: Records,
-        more: bool,
     ) -> Result<Look, Ended> {
         let (mut messages, mut unreadable) = (Vec::with_capacity(granted.len()), None);
+        self.sent_deliveries.lock().reserve(granted.len());
         for (place, entry) in planned {
             let lease = granted.iter().find(|lease| (lease.queue, lease.offset) == *place);
             let Some(&lease) = lease else { continue };
@@ -432,14 +433,14 @@ impl<'a> Poll<'a> {
             }
         }
         match unreadable {
-            _ if !messages.is_empty() => Ok(Look::Delivered { messages, more }),
+            _ if !messages.is_empty() => Ok(Look::Delivered(messages)),
             Some(error) => Err(error.into()),
             None => Ok(Look::Again),
         }
     }
 
     /// A plan whose bodies fit into one answer. Its records are in memory.
-    async fn plan(&self, others: &Others) -> Option<LeasePlan> {
+    async fn plan(&self, skipped_min: u64, others: &Others) -> Option<LeasePlan> {
         let mut messages_max = match self.wanted {
             Wanted::Tags(_) => self.batch,
             Wanted::Sql(_) => SQL_EXAMINED_MAX,
@@ -453,6 +454,8 @@ impl<'a> Poll<'a> {
                 now: self.delivery.kernel.now(),
                 filter: self.wanted.tags(),
                 others: others.plan.clone(),
+                skipped_min,
+                memory: Arc::clone(&others.memory),
             })?;
             let loading = self
                 .delivery
@@ -485,12 +488,13 @@ impl<'a> Poll<'a> {
         )
     }
 
-    /// Judges what is planned, in its order, until the batch is full. The rest leaves the plan.
-    fn compare(&self, plan: &mut LeasePlan, records: &mut Records, others: &Others) -> Compared {
+    /// Judges what is planned, in its order, until the batch is full. The rest leaves the plan. Returns whether
+    /// something was left for others that was not known to be for them.
+    fn compare(&self, plan: &mut LeasePlan, records: &mut Records, others: &Others) -> bool {
         let planned: Vec<_> = plan.messages().iter().map(|m| (m.queue, m.offset, m.entry)).collect();
         let batch = self.batch as usize;
         let (mut found, mut bytes) = (0, 0);
-        let (mut rejected, mut is_left) = (0, false);
+        let mut is_left = false;
         // Queues that have as many holes as they may: nothing behind what is left there is seen.
         let mut full = BTreeSet::new();
         for (position, (queue, offset, entry)) in planned.into_iter().enumerate() {
@@ -514,7 +518,6 @@ impl<'a> Poll<'a> {
                 }
                 Some(stored) if !self.wanted.wants(&stored) => {
                     plan.reject_nth(position);
-                    rejected += 1;
                     continue;
                 }
                 Some(stored) => records.0.push(((queue, offset), stored)),
@@ -524,7 +527,7 @@ impl<'a> Poll<'a> {
             found += 1;
             bytes += record_bytes;
         }
-        Compared { found, rejected, is_left }
+        is_left
     }
 
     async fn lease(&self, plan: LeasePlan) -> Result<Vec<Granted>, Ended> {
@@ -562,8 +565,19 @@ impl<'a> Poll<'a> {
                     .map(|granted| UnclaimedLeases::new(Arc::clone(kernel), arrivals, subscription, granted))
             }));
         });
+        // The next in line would plan again what is not reserved: lite topics, and what is only skipped.
+        let is_reserved = wanted > 0 && !self.is_lite;
+        if is_reserved {
+            self.step_aside();
+        }
         match answered.await.map_err(|_| NotExecuted::Stopping)?? {
-            Ok(unclaimed) => Ok(unclaimed.claim()),
+            Ok(unclaimed) => {
+                if is_reserved {
+                    let (waiters, queue) = (&self.delivery.kernel.waiters, self.request.options.queue);
+                    waiters.leases_granted(self.consumer_group.id, self.topic.id, queue);
+                }
+                Ok(unclaimed.claim())
+            }
             Err(refusal) => Err(refused(refusal, self.request.topic.as_str()).into()),
         }
     }
@@ -609,30 +623,12 @@ impl<'a> Poll<'a> {
     }
 }
 
-/// What the records of a plan said.
-struct Compared {
-    found: usize,
-    rejected: usize,
-    /// Something was left for others that was not known to be for them.
-    is_left: bool,
-}
-
 enum Look {
-    Delivered {
-        messages: Vec<Delivered>,
-        /// The batch was full: others may find more.
-        more: bool,
-    },
+    Delivered(Vec<Delivered>),
     Again,
     Nothing,
     /// By a transfer of leadership.
     Paused,
-}
-
-/// There was hardly room for more.
-fn fills_answer(planned: &[(QueuePlace, IndexEntry)]) -> bool {
-    let records = planned.chunk_by(|(_, a), (_, b)| a.physical == b.physical);
-    records.map(|of_record| u64::from(of_record[0].1.record_bytes)).sum::<u64>() >= RECEIVE_BYTES_MAX / 2
 }
 
 type QueuePlace = (ledgermq_common::QueueId, ledgermq_common::QueueOffset);

@@ -41,6 +41,11 @@ impl HostedGroup {
         self.retainer.last_retention_pass()
     }
 
+    /// How often waiting receives and pulls have checked the state.
+    pub fn long_poll_checks(&self) -> u64 {
+        self.kernel.waiters.checks()
+    }
+
     pub fn leads(&self) -> bool {
         self.kernel.leads()
     }

@@ -206,7 +206,7 @@ pub struct WakeLongPolls(pub Arc<Waiters>);
 
 impl ApplyObserver for WakeLongPolls {
     fn messages_arrived(&self, topic: TopicId, queue: QueueId) {
-        self.0.messages_arrived(topic);
+        self.0.messages_arrived(topic, queue);
         self.0.queues.messages_arrived(topic, queue);
     }
 

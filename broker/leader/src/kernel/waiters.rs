@@ -1,10 +1,20 @@
 //! Wake-ups for [long polls](super::long_poll).
 //!
-//! A receive or pull that finds no message registers in the FIFO line of its topic and consumer group until it
-//! ends. A new message wakes the first waiter of each consumer group of the topic. A waiter that cannot use the
-//! message, or leaves messages behind, wakes the next one ([`Waiter::pass_on`]).
+//! A receive or pull that finds no message registers until it ends. Polls that can take the same messages form a line,
+//! in the order of their registration: what the first does not find, none would. Only the first is woken, and only it
+//! watches for the end of leases, so an event costs one check for each line however many polls wait.
 //!
-//! Each client that reads lite topics has its own line, because apply reports which clients a message is for.
+//! Invariant: the first of a line has checked the state since the last event, or has a wake-up pending.
+//!
+//! | Event | Wakes |
+//! |---|---|
+//! | a message arrives | the first of each line that reads its queue |
+//! | leases end or move, or planned messages are free again | the first of each line of the consumer group |
+//! | leases are granted | the first of each line that could get them after they end |
+//! | the first leaves, or [steps aside](Waiter::step_aside) to wait for something else | the next |
+//!
+//! Each client that reads lite topics has its own line, because apply reports which clients a message is for. A pull is
+//! alone in its line, because it has its own offset and competes with nobody.
 //!
 //! | Limit | Value | Beyond it |
 //! |---|---|---|
@@ -13,7 +23,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use ledgermq_common::QueueId;
 use ledgermq_edge::request::{Code, Refused};
@@ -69,6 +79,7 @@ impl WaiterCount {
 #[derive(Debug)]
 pub struct Waiters {
     lines: Mutex<Lines>,
+    checks: AtomicU64,
     count: Arc<WaiterCount>,
     /// Rises when a lite topic was taken from a client.
     taken: watch::Sender<u64>,
@@ -82,30 +93,65 @@ pub struct Waiters {
 struct Lines {
     /// Waiters are numbered in the order of their registration, and are woken in that order.
     next_number: u64,
-    topics: BTreeMap<TopicId, BTreeMap<LineKey, Line>>,
+    topics: BTreeMap<TopicId, BTreeMap<ReaderKey, Readers>>,
 }
 
 /// A consumer group; with a client, one that reads lite topics.
-type LineKey = (ConsumerGroupId, ClientHash);
-
-type Line = BTreeMap<u64, Arc<Bell>>;
+type ReaderKey = (ConsumerGroupId, ClientHash);
 
 const NO_CLIENT: ClientHash = ClientHash(0);
 
 #[derive(Debug, Default)]
-struct Bell {
-    rung: AtomicBool,
-    notify: Notify,
+struct Readers {
+    /// With those that have stepped aside.
+    registered: usize,
+    /// By the queue that they read, if only one. No line is empty.
+    lines: BTreeMap<(Option<QueueId>, Selection), Line>,
 }
 
-impl Bell {
-    /// False when it rang already and its waiter has not looked since.
-    fn ring(&self) -> bool {
-        let first = !self.rung.swap(true, Ordering::AcqRel);
-        if first {
-            self.notify.notify_one();
+type Line = BTreeMap<u64, Arc<Notify>>;
+
+/// What decides which messages of its queues a poll can take.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Selection {
+    /// It sorts first.
+    Lite,
+    Receive {
+        filter: Arc<str>,
+        is_fifo: bool,
+        in_queue_order: bool,
+    },
+    /// The number of its waiter.
+    Pull(u64),
+}
+
+impl Readers {
+    /// Wakes the lines that read this queue; without one, all.
+    fn wake(&self, queue: Option<QueueId>) {
+        if queue.is_none() {
+            return self.lines.values().for_each(wake_first);
         }
-        first
+        for queue in [None, queue] {
+            let lines = self.lines.range((queue, Selection::Lite)..).take_while(|(key, _)| key.0 == queue);
+            lines.for_each(|(_, line)| wake_first(line));
+        }
+    }
+
+    fn leave(&mut self, waiter: &Waiter) {
+        let Some(line) = self.lines.get_mut(&waiter.line) else { return };
+        let was_first = line.keys().next() == Some(&waiter.number);
+        line.remove(&waiter.number);
+        if line.is_empty() {
+            self.lines.remove(&waiter.line);
+        } else if was_first {
+            wake_first(line);
+        }
+    }
+}
+
+fn wake_first(line: &Line) {
+    if let Some(first) = line.values().next() {
+        first.notify_one();
     }
 }
 
@@ -113,6 +159,7 @@ impl Waiters {
     pub fn new(count: Arc<WaiterCount>) -> Self {
         Self {
             lines: Mutex::default(),
+            checks: AtomicU64::new(0),
             count,
             taken: watch::Sender::default(),
             users: watch::Sender::default(),
@@ -121,23 +168,34 @@ impl Waiters {
         }
     }
 
-    /// Registers a poll at the end of the line of `topic` and `consumer_group`.
-    pub fn register(
+    /// Registers a receive from one queue or from all.
+    pub(crate) fn register(
         self: &Arc<Self>,
         topic: TopicId,
         consumer_group: ConsumerGroupId,
+        queue: Option<QueueId>,
+        selection: Selection,
     ) -> Result<Waiter, PollingFull> {
-        self.register_at(topic, (consumer_group, NO_CLIENT))
+        self.register_at(topic, (consumer_group, NO_CLIENT), |_| (queue, selection))
     }
 
     /// The same for a client that reads lite topics of `topic`.
-    pub fn register_lite(
+    pub(crate) fn register_lite(
         self: &Arc<Self>,
         topic: TopicId,
         consumer_group: ConsumerGroupId,
         client: ClientHash,
     ) -> Result<Waiter, PollingFull> {
-        self.register_at(topic, (consumer_group, client))
+        self.register_at(topic, (consumer_group, client), |_| (None, Selection::Lite))
+    }
+
+    pub(crate) fn register_pull(
+        self: &Arc<Self>,
+        topic: TopicId,
+        consumer_group: ConsumerGroupId,
+        queue: QueueId,
+    ) -> Result<Waiter, PollingFull> {
+        self.register_at(topic, (consumer_group, NO_CLIENT), |number| (Some(queue), Selection::Pull(number)))
     }
 
     /// Registers a poll that every arrival in one of these queues wakes.
@@ -148,50 +206,67 @@ impl Waiters {
         self.queues.watch(queues.collect(), &self.count)
     }
 
-    fn register_at(self: &Arc<Self>, topic: TopicId, key: LineKey) -> Result<Waiter, PollingFull> {
+    fn register_at(
+        self: &Arc<Self>,
+        topic: TopicId,
+        key: ReaderKey,
+        line_of: impl FnOnce(u64) -> (Option<QueueId>, Selection),
+    ) -> Result<Waiter, PollingFull> {
         self.count.enter()?;
         let mut lines = self.lines.lock();
         let number = lines.next_number;
-        let line = lines.topics.entry(topic).or_default().entry(key).or_default();
-        if line.len() >= WAITERS_PER_KEY_MAX {
-            drop(lines);
+        lines.next_number += 1;
+        let readers = lines.topics.entry(topic).or_default().entry(key).or_default();
+        if readers.registered >= WAITERS_PER_KEY_MAX {
             self.count.leave();
             return Err(PollingFull);
         }
-        let bell = Arc::new(Bell::default());
-        line.insert(number, Arc::clone(&bell));
-        lines.next_number += 1;
-        drop(lines);
-        Ok(Waiter { waiters: Arc::clone(self), topic, key, number, bell })
+        readers.registered += 1;
+        let (line, notify) = (line_of(number), Arc::new(Notify::new()));
+        readers.lines.entry(line.clone()).or_default().insert(number, Arc::clone(&notify));
+        Ok(Waiter { waiters: Arc::clone(self), topic, key, line, number, notify, is_aside: false.into() })
     }
 
-    /// Messages arrived: the first waiter of each consumer group may go.
-    pub fn messages_arrived(&self, topic: TopicId) {
+    fn with_readers<T>(
+        &self,
+        topic: TopicId,
+        key: ReaderKey,
+        act: impl FnOnce(&mut Readers) -> T,
+    ) -> Option<T> {
+        self.lines.lock().topics.get_mut(&topic)?.get_mut(&key).map(act)
+    }
+
+    /// How often registered receives and pulls have checked the state.
+    pub(crate) fn checks(&self) -> u64 {
+        self.checks.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn messages_arrived(&self, topic: TopicId, queue: QueueId) {
         let lines = self.lines.lock();
-        if let Some(groups) = lines.topics.get(&topic) {
-            for line in groups.values() {
-                ring_first(line, 0);
-            }
-        }
+        lines.topics.get(&topic).into_iter().flat_map(BTreeMap::values).for_each(|of| of.wake(Some(queue)));
     }
 
     /// Messages became visible to one consumer group again.
-    pub fn leases_released(&self, consumer_group: ConsumerGroupId, topic: TopicId) {
+    pub(crate) fn leases_released(&self, consumer_group: ConsumerGroupId, topic: TopicId) {
         let lines = self.lines.lock();
         let Some(groups) = lines.topics.get(&topic) else { return };
         let of_group = (consumer_group, ClientHash(0))..=(consumer_group, ClientHash(u64::MAX));
-        for line in groups.range(of_group).map(|(_, line)| line) {
-            ring_first(line, 0);
-        }
+        groups.range(of_group).for_each(|(_, readers)| readers.wake(None));
+    }
+
+    /// A receive from this queue, or from all, has got leases. Somebody must watch for their end.
+    pub(crate) fn leases_granted(
+        &self,
+        consumer_group: ConsumerGroupId,
+        topic: TopicId,
+        queue: Option<QueueId>,
+    ) {
+        self.with_readers(topic, (consumer_group, NO_CLIENT), |readers| readers.wake(queue));
     }
 
     /// A lite topic the client reads has a message for it, or may have one.
-    pub fn lite_readable(&self, topic: TopicId, consumer_group: ConsumerGroupId, client: ClientHash) {
-        let lines = self.lines.lock();
-        let line = lines.topics.get(&topic).and_then(|groups| groups.get(&(consumer_group, client)));
-        if let Some(line) = line {
-            ring_first(line, 0);
-        }
+    pub(crate) fn lite_readable(&self, topic: TopicId, consumer_group: ConsumerGroupId, client: ClientHash) {
+        self.with_readers(topic, (consumer_group, client), |readers| readers.wake(None));
     }
 
     pub fn lite_taken(&self) {
@@ -211,46 +286,51 @@ impl Waiters {
     pub fn users(&self) -> watch::Receiver<u64> {
         self.users.subscribe()
     }
-
-    /// Everybody looks again: leadership is gone, or the process is leaving.
-    pub fn wake_all(&self) {
-        let lines = self.lines.lock();
-        for line in lines.topics.values().flat_map(BTreeMap::values) {
-            for bell in line.values() {
-                bell.ring();
-            }
-        }
-    }
 }
 
 /// A registered long poll. Dropping it removes the registration.
 #[derive(Debug)]
-pub struct Waiter {
+pub(crate) struct Waiter {
     waiters: Arc<Waiters>,
     topic: TopicId,
-    key: LineKey,
+    key: ReaderKey,
+    line: (Option<QueueId>, Selection),
     number: u64,
-    bell: Arc<Bell>,
+    notify: Arc<Notify>,
+    is_aside: AtomicBool,
 }
 
-impl Wakeup for Waiter {
+impl Wakeup for Arc<Waiter> {
+    /// A notification is stored until it is awaited, so none can be lost.
     fn arm(&mut self) {
-        self.bell.rung.store(false, Ordering::Release);
+        self.waiters.checks.fetch_add(1, Ordering::Relaxed);
+        if self.is_aside.swap(false, Ordering::Relaxed) {
+            self.waiters.with_readers(self.topic, self.key, |readers| {
+                readers
+                    .lines
+                    .entry(self.line.clone())
+                    .or_default()
+                    .insert(self.number, Arc::clone(&self.notify))
+            });
+        }
     }
 
     async fn woken(&mut self) {
-        self.bell.notify.notified().await;
+        self.notify.notified().await;
     }
 }
 
 impl Waiter {
-    /// Wakes the next in line: there may be something for it.
-    pub fn pass_on(&self) {
-        let lines = self.waiters.lines.lock();
-        let line = lines.topics.get(&self.topic).and_then(|groups| groups.get(&self.key));
-        if let Some(line) = line {
-            ring_first(line, self.number + 1);
-        }
+    /// Lets the next in line take its place until it is armed again.
+    pub fn step_aside(&self) {
+        self.is_aside.store(true, Ordering::Relaxed);
+        self.waiters.with_readers(self.topic, self.key, |readers| readers.leave(self));
+    }
+
+    /// A waiter that becomes the first later is woken.
+    pub fn is_first(&self) -> bool {
+        let first = |readers: &mut Readers| readers.lines.get(&self.line)?.keys().next().copied();
+        self.waiters.with_readers(self.topic, self.key, first).flatten() == Some(self.number)
     }
 }
 
@@ -258,13 +338,10 @@ impl Drop for Waiter {
     fn drop(&mut self) {
         let mut lines = self.waiters.lines.lock();
         let Some(groups) = lines.topics.get_mut(&self.topic) else { return };
-        if let Some(line) = groups.get_mut(&self.key) {
-            line.remove(&self.number);
-            // Its call was cancelled after it was woken and before it looked: somebody else must.
-            if self.bell.rung.load(Ordering::Acquire) {
-                ring_first(line, 0);
-            }
-            if line.is_empty() {
+        if let Some(readers) = groups.get_mut(&self.key) {
+            readers.leave(self);
+            readers.registered -= 1;
+            if readers.registered == 0 {
                 groups.remove(&self.key);
             }
         }
@@ -273,14 +350,6 @@ impl Drop for Waiter {
         }
         drop(lines);
         self.waiters.count.leave();
-    }
-}
-
-fn ring_first(line: &Line, from: u64) {
-    for bell in line.range(from..).map(|(_, bell)| bell) {
-        if bell.ring() {
-            return;
-        }
     }
 }
 
@@ -299,37 +368,68 @@ mod tests {
         Arc::new(Waiters::new(Arc::default()))
     }
 
-    fn is_woken(place: &Waiter) -> bool {
-        place.bell.notify.notified().now_or_never().is_some()
+    const Q: QueueId = QueueId(0);
+
+    fn selection(filter: &str) -> Selection {
+        Selection::Receive { filter: filter.into(), is_fifo: false, in_queue_order: false }
+    }
+
+    fn receive(waiters: &Arc<Waiters>, filter: &str) -> Arc<Waiter> {
+        Arc::new(waiters.register(T, A, None, selection(filter)).expect("room"))
+    }
+
+    fn is_woken(place: &Arc<Waiter>) -> bool {
+        place.notify.notified().now_or_never().is_some()
     }
 
     #[test]
     fn an_arrival_wakes_the_longest_waiter_of_each_consumer_group_and_nobody_else() {
         let waiters = waiters();
-        let place = |topic, group| waiters.register(topic, group).expect("room");
+        let place =
+            |topic, group| Arc::new(waiters.register(topic, group, None, selection("*")).expect("room"));
         let (a1, a2, b, other) = (place(T, A), place(T, A), place(T, B), place(U, A));
-        waiters.messages_arrived(T);
+        waiters.messages_arrived(T, Q);
         assert_eq!([&a1, &a2, &b, &other].map(is_woken), [true, false, true, false]);
-        a1.pass_on();
+        drop(a1);
         assert!(is_woken(&a2), "what the first left over goes to the second");
     }
 
     #[test]
-    fn a_second_arrival_goes_to_the_second_waiter_while_the_first_has_not_looked_yet() {
+    fn an_arrival_wakes_one_receive_of_each_filter_and_every_pull_of_its_queue() {
         let waiters = waiters();
-        let first = waiters.register(T, A).expect("room");
-        let second = waiters.register(T, A).expect("room");
-        waiters.messages_arrived(T);
-        waiters.messages_arrived(T);
-        assert!(is_woken(&first) && is_woken(&second));
+        let of_queue = |queue| Arc::new(waiters.register(T, A, Some(queue), selection("x")).expect("room"));
+        let pull = |queue| Arc::new(waiters.register_pull(T, B, queue).expect("room"));
+        let (x1, y1, x2, y2) = ["x", "y", "x", "y"].map(|filter| receive(&waiters, filter)).into();
+        let (here, elsewhere) = (of_queue(Q), of_queue(QueueId(1)));
+        let pulls = [Q, Q, QueueId(1)].map(pull);
+        waiters.messages_arrived(T, Q);
+        assert_eq!(
+            [&x1, &y1, &x2, &y2, &here, &elsewhere].map(is_woken),
+            [true, true, false, false, true, false]
+        );
+        assert_eq!(pulls.each_ref().map(is_woken), [true, true, false]);
+    }
+
+    #[test]
+    fn a_second_arrival_goes_to_the_second_waiter_while_the_first_leases() {
+        let waiters = waiters();
+        let (mut first, second) = (receive(&waiters, "*"), receive(&waiters, "*"));
+        first.step_aside();
+        assert!(is_woken(&second) && second.is_first());
+        waiters.messages_arrived(T, Q);
+        assert_eq!([&first, &second].map(is_woken), [false, true]);
+        first.arm();
+        waiters.messages_arrived(T, Q);
+        assert_eq!([&first, &second].map(is_woken), [true, false], "it has its place again");
     }
 
     #[test]
     fn a_wake_up_of_a_cancelled_call_goes_to_the_next_in_line() {
         let waiters = waiters();
-        let first = waiters.register(T, A).expect("room");
-        let second = waiters.register(T, A).expect("room");
-        waiters.messages_arrived(T);
+        let (mut first, second) = (receive(&waiters, "*"), receive(&waiters, "*"));
+        waiters.messages_arrived(T, Q);
+        assert!(is_woken(&first));
+        first.arm();
         drop(first);
         assert!(is_woken(&second));
     }
@@ -337,9 +437,9 @@ mod tests {
     #[test]
     fn an_arrival_between_the_look_and_the_wait_is_not_lost() {
         let waiters = waiters();
-        let mut place = waiters.register(T, A).expect("room");
+        let mut place = receive(&waiters, "*");
         place.arm();
-        waiters.messages_arrived(T);
+        waiters.messages_arrived(T, Q);
         assert!(is_woken(&place));
     }
 
@@ -347,11 +447,11 @@ mod tests {
     fn a_line_has_an_end_and_leaving_makes_room() {
         let count = Arc::new(WaiterCount::default());
         let waiters = Arc::new(Waiters::new(Arc::clone(&count)));
-        let mut places: Vec<_> =
-            (0..WAITERS_PER_KEY_MAX).map(|_| waiters.register(T, A).expect("room")).collect();
-        assert_eq!(waiters.register(T, A).expect_err("full"), PollingFull);
+        let mut places: Vec<_> = (0..WAITERS_PER_KEY_MAX).map(|_| receive(&waiters, "*")).collect();
+        places[0].step_aside();
+        assert_eq!(waiters.register_pull(T, A, Q).expect_err("full"), PollingFull);
         places.pop();
-        drop(waiters.register(T, A).expect("room again"));
+        drop(receive(&waiters, "*"));
         drop(places);
         assert_eq!(count.get(), 0);
         assert!(waiters.lines.lock().topics.is_empty(), "an empty line is removed");

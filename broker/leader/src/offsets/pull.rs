@@ -94,8 +94,8 @@ pub(crate) async fn pull(
             .into());
         }
     }
-    let mut poll =
-        LongPoll::new(&offsets.kernel, ends, offsets.kernel.waiters.register(topic.id, consumer_group.id)?);
+    let waiter = offsets.kernel.waiters.register_pull(topic.id, consumer_group.id, request.queue)?;
+    let mut poll = LongPoll::new(&offsets.kernel, ends, Arc::new(waiter));
     let (mut messages, mut is_reset) = (Vec::new(), false);
     let consumer = Consumer {
         context,
@@ -108,14 +108,12 @@ pub(crate) async fn pull(
         let is_throttled =
             grant.is_none() && next.get() < queue_range(&offsets.kernel, &topic, request.queue)?.end;
         if is_throttled {
-            poll.wakeup.pass_on();
             let until = long_poll::end_before(answer_by(context)).min(Instant::now() + QUOTA_WAIT).max(ends);
             grant = Box::pin(poll.wait_for(until, offsets.kernel.quotas.grant(&consumer))).await?;
         }
         topic_config::check_pull(&offsets.kernel, &topic, request.queue)?;
-        group_options::check_consume(&offsets.kernel, &consumer_group, request.is_broadcast)
-            .and_then(|()| group_options::check_topic(&offsets.kernel, &consumer_group, &topic.name))
-            .inspect_err(|_| poll.wakeup.pass_on())?;
+        group_options::check_consume(&offsets.kernel, &consumer_group, request.is_broadcast)?;
+        group_options::check_topic(&offsets.kernel, &consumer_group, &topic.name)?;
         is_reset = was_reset();
         if is_reset {
             break;
@@ -135,12 +133,8 @@ pub(crate) async fn pull(
             }
             tokio::task::yield_now().await;
             poll.check_again_now();
-        } else {
-            poll.wakeup.pass_on();
         }
     }
-    // Others of the group read the same queue: broadcasting.
-    poll.wakeup.pass_on();
     if let Some(known) = request.known_reset.filter(|_| !is_reset) {
         offsets.pull_offsets.record((consumer_group.id, topic.id, request.queue), known, next);
     }

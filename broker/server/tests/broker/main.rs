@@ -55,4 +55,5 @@ mod trace;
 mod transaction_conflicts;
 mod transaction_steps;
 mod transactions;
+mod waiting_consumers;
 mod zones;

@@ -289,8 +289,7 @@ impl Delivery {
         if progress.leases.contains_key(&offset) {
             return Offered::Yes;
         }
-        progress.leases.insert(offset, lease);
-        subscription.index_lease(queue, offset, &lease);
+        subscription.add_leases(queue, &[(offset, lease)]);
         kernel.scalars.next_epoch += 1;
         effects.released.insert((group, topic));
         if is_lite(queue) {
@@ -387,9 +386,7 @@ impl Delivery {
             }
             let (redriver, queue) = (self.redriver(kernel), DEAD_LETTER_QUEUE.get());
             let redriven = self.subscriptions.entry((redriver, letters)).or_default().progress_mut(queue, 0);
-            if !redriven.is_unseen(letter) {
-                redriven.holes.insert(letter, letter + 1);
-            }
+            redriven.reopen(letter);
             kernel.dirty.insert(RecordKey::Progress((redriver, letters, queue)));
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Delivery;
 use super::commands::drain::{DrainGeneration, HoldMessageGroups};
-use super::progress::Subscription;
+use super::subscription::Subscription;
 use crate::defects::{self, Defect};
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::in_map;
@@ -40,7 +40,7 @@ in_map! { Drained => Drained, Delivery.drained }
 in_map! { HeldMessageGroups => Arc<Held>, Delivery.held }
 
 /// The part of one queue that a FIFO consumer group may receive.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Served {
     end: Option<u64>,
     held: Option<Arc<Held>>,

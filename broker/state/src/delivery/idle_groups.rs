@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 
 use ledgermq_common::names::{dead_letter_topic, retry_topic};
 
-use super::progress::Subscription;
+use super::subscription::Subscription;
 use super::{Delivery, HasDelivery};
 use crate::encoding::record_keys::RecordKey;
 use crate::kernel::Kernel;

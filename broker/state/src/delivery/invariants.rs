@@ -28,13 +28,16 @@ impl Delivery {
                 let is_within = kernel.range(topic, queue).is_some_and(|range| progress.next <= range.max);
                 require(is_within, "progress of group", group.get())?;
                 for (&offset, lease) in &progress.leases {
-                    let is_indexed = subscription.ends.contains(&(lease.until, queue, offset));
+                    let is_indexed = subscription.ends.contains(lease.until, queue, offset)
+                        && subscription.attempts.contains(lease.attempt, queue, offset)
+                        && subscription.clients.contains(lease.client, queue, offset);
                     require(is_indexed && !progress.is_unseen(offset), "lease of group", group.get())?;
                 }
                 leases += progress.leases.len();
             }
             require(
-                [subscription.ends.len(), subscription.attempts.len()] == [leases; 2],
+                [subscription.ends.len(), subscription.attempts.len(), subscription.clients.len()]
+                    == [leases; 3],
                 "leases of group",
                 group.get(),
             )?;

@@ -4,17 +4,17 @@
 //! message is delivered anew: a consumer that was a little late may acknowledge, which saves a
 //! delivery; once somebody else has the message, the old delivery is stale.
 
-use std::sync::Arc;
-
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
 
 use super::Delivery;
 use super::commands::lease::{
-    AckMessages, ChangeInvisible, ExtendLeases, LeaseExtension, LeaseMessages, LeasePart, ReleaseClient,
+    AckEntry, AckMessages, ChangeInvisible, ExtendLeases, LeaseExtension, LeaseMessages, LeasePart,
+    ReleaseClient,
 };
-use super::progress::{Lease, Progress, Subscription};
+use super::progress::{Lease, Progress};
 use super::results::{ChangeOutcome, DeliveryOutcome, Granted};
+use super::subscription::Subscription;
 use crate::defects::{self, Defect};
 use crate::encoding::record_keys::RecordKey;
 use crate::kernel::Kernel;
@@ -80,30 +80,33 @@ impl Delivery {
         effects: &mut Effects,
     ) -> Vec<DeliveryOutcome> {
         let (group, topic) = (command.consumer_group, command.topic);
-        command
-            .entries
-            .iter()
-            .map(|entry| {
-                let found = self.find_delivery(kernel, group, topic, entry.queue, entry.offset, entry.epoch);
-                match found {
-                    Ok(_) if defects::is_active(Defect::ForgottenAck) => DeliveryOutcome::Done,
-                    Ok((lease, subscription)) => {
-                        subscription.end_lease(entry.queue, entry.offset, lease);
-                        if defects::is_active(Defect::AckOfAnother) {
-                            self.see_for_all(topic, entry.queue, entry.offset);
-                        }
-                        kernel.dirty.insert(RecordKey::Progress((group, topic, entry.queue.get())));
-                        self.forget_redrive(kernel, (group, topic, entry.queue.get()), entry.offset.get());
-                        // What waited for this one in order may go now.
-                        if lease.order != OrderKey(0) {
-                            self.released(group, topic, entry.queue, effects);
-                        }
-                        DeliveryOutcome::Done
-                    }
-                    Err(outcome) => outcome,
+        let mut outcomes = Vec::with_capacity(command.entries.len());
+        for entries in command.entries.chunk_by(|a, b| a.queue == b.queue) {
+            let Some(&AckEntry { queue, .. }) = entries.first() else { continue };
+            let subscription = match self.find_queue(kernel, group, topic, queue) {
+                Ok(subscription) => subscription,
+                Err(outcome) => {
+                    outcomes.extend(entries.iter().map(|_| outcome));
+                    continue;
                 }
-            })
-            .collect()
+            };
+            let ended =
+                subscription.end_leases(queue.get(), |progress| take_acked(progress, entries, &mut outcomes));
+            if !ended.is_empty() {
+                kernel.dirty.insert(RecordKey::Progress((group, topic, queue.get())));
+            }
+            for &(offset, _) in &ended {
+                if defects::is_active(Defect::AckOfAnother) {
+                    self.see_for_all(topic, queue, QueueOffset(offset));
+                }
+                self.forget_redrive(kernel, (group, topic, queue.get()), offset);
+            }
+            // What waited for these in order may go now.
+            if ended.iter().any(|(_, lease)| lease.order != OrderKey(0)) {
+                self.released(group, topic, queue, effects);
+            }
+        }
+        outcomes
     }
 
     /// Only in a broken build: no group of the topic gets this message any more.
@@ -182,15 +185,11 @@ impl Delivery {
             .range_mut((group, TopicId(0))..)
             .take_while(|((of_group, _), _)| *of_group == group)
         {
-            let held: Vec<(u32, u64, Lease)> = subscription
-                .queues
-                .iter()
-                .flat_map(|(&queue, progress)| {
-                    progress.leases.iter().map(move |(&offset, &lease)| (queue, offset, lease))
-                })
-                .filter(|(_, _, lease)| lease.client == command.client)
-                .collect();
-            for (queue, offset, lease) in held {
+            for (queue, offset) in Vec::from_iter(subscription.clients.of(command.client)) {
+                let progress = subscription.queues.get(&queue);
+                let Some(&lease) = progress.and_then(|progress| progress.leases.get(&offset)) else {
+                    continue;
+                };
                 let moved = Lease { until: lease.until.min(soon), auto_renew: false, ..lease };
                 subscription.move_lease(QueueId(queue), QueueOffset(offset), lease, moved);
                 kernel.dirty.insert(RecordKey::Progress((group, topic, queue)));
@@ -220,65 +219,46 @@ impl Delivery {
         offset: QueueOffset,
         epoch: DeliveryEpoch,
     ) -> Result<(Lease, &mut Subscription), DeliveryOutcome> {
+        let subscription = self.find_queue(kernel, group, topic, queue)?;
+        let progress = subscription.queues.get(&queue.get()).ok_or(DeliveryOutcome::NeverDelivered)?;
+        Ok((progress.delivery(offset.get(), epoch)?, subscription))
+    }
+
+    /// The subscription, if it has a progress in this queue.
+    fn find_queue(
+        &mut self,
+        kernel: &Kernel,
+        group: ConsumerGroupId,
+        topic: TopicId,
+        queue: QueueId,
+    ) -> Result<&mut Subscription, DeliveryOutcome> {
         if !kernel.consumer_groups.contains_key(&group) {
             return Err(DeliveryOutcome::ConsumerGroupUnknown);
         }
         if !kernel.topics.contains_key(&topic) {
             return Err(DeliveryOutcome::TopicUnknown);
         }
-        let subscription =
-            self.subscriptions.get_mut(&(group, topic)).ok_or(DeliveryOutcome::NeverDelivered)?;
-        let progress = subscription.queues.get(&queue.get()).ok_or(DeliveryOutcome::NeverDelivered)?;
-        let lease = progress.delivery(offset.get(), epoch)?;
-        Ok((lease, subscription))
+        let subscription = self.subscriptions.get_mut(&(group, topic));
+        subscription.filter(|of| of.queues.contains_key(&queue.get())).ok_or(DeliveryOutcome::NeverDelivered)
     }
 }
 
-impl Subscription {
-    pub(super) fn progress_mut(&mut self, queue: u32, min: u64) -> &mut Progress {
-        let progress = self.queues.entry(queue).or_insert_with(|| Arc::new(Progress::starting_at(min)));
-        Arc::make_mut(progress)
-    }
-
-    pub(super) fn move_lease(&mut self, queue: QueueId, offset: QueueOffset, lease: Lease, moved: Lease) {
-        self.end_lease(queue, offset, lease);
-        self.index_lease(queue.get(), offset.get(), &moved);
-        self.progress_mut(queue.get(), 0).leases.insert(offset.get(), moved);
-    }
-
-    /// The progress of a queue, with what is derived from its leases.
-    pub(super) fn take_queue(&mut self, queue: u32, progress: Arc<Progress>) {
-        for (&offset, lease) in &progress.leases {
-            self.index_lease(queue, offset, lease);
+/// Takes the leases that the entries acknowledge, and adds the outcome of each entry.
+fn take_acked(
+    progress: &mut Progress,
+    entries: &[AckEntry],
+    outcomes: &mut Vec<DeliveryOutcome>,
+) -> Vec<(u64, Lease)> {
+    let mut taken = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let offset = entry.offset.get();
+        let refusal = progress.delivery(offset, entry.epoch).err();
+        if refusal.is_none() && !defects::is_active(Defect::ForgottenAck) {
+            taken.extend(progress.take_lease(offset).map(|lease| (offset, lease)));
         }
-        self.queues.insert(queue, progress);
+        outcomes.push(refusal.unwrap_or(DeliveryOutcome::Done));
     }
-
-    /// Enters a lease into what is derived from the leases.
-    pub(super) fn index_lease(&mut self, queue: u32, offset: u64, lease: &Lease) {
-        self.ends.insert((lease.until, queue, offset));
-        self.attempts.insert((lease.attempt, queue, offset));
-        if lease.received_by != AttemptHash(0) {
-            self.receives.insert((lease.received_by, queue, offset));
-        }
-        if lease.order != OrderKey(0) {
-            self.orders.entry((queue, lease.order)).or_default().insert(offset);
-        }
-    }
-
-    pub(super) fn end_lease(&mut self, queue: QueueId, offset: QueueOffset, lease: Lease) {
-        let had_end = self.ends.remove(&(lease.until, queue.get(), offset.get()));
-        self.receives.remove(&(lease.received_by, queue.get(), offset.get()));
-        if let Some(held) = self.orders.get_mut(&(queue.get(), lease.order)) {
-            held.remove(&offset.get());
-            if held.is_empty() {
-                self.orders.remove(&(queue.get(), lease.order));
-            }
-        }
-        self.attempts.remove(&(lease.attempt, queue.get(), offset.get()));
-        let removed = self.progress_mut(queue.get(), 0).leases.remove(&offset.get());
-        assert!(had_end && removed == Some(lease), "every lease has its end in the set of ends");
-    }
+    taken
 }
 
 /// The work on one lease command, with or without order.
@@ -333,11 +313,10 @@ impl Granting<'_> {
         if defects::is_active(Defect::MessageSkipped) && taken.len() > 1 {
             taken.pop();
         }
-        for offset in taken {
-            let lease = self.new_lease(1);
-            let before = subscription.progress_mut(queue.get(), range.min).leases.insert(offset, lease);
-            assert_eq!(before, None, "an unseen message has no lease");
-            subscription.index_lease(queue.get(), offset, &lease);
+        let leases = Vec::from_iter(taken.into_iter().map(|offset| (offset, self.new_lease(1))));
+        subscription.add_leases(queue.get(), &leases);
+        self.granted.reserve(leases.len());
+        for (offset, lease) in leases {
             self.grant(queue, QueueOffset(offset), lease);
         }
     }
@@ -373,7 +352,7 @@ impl Granting<'_> {
 impl Delivery {
     pub(super) fn rewind_leases(&mut self, kernel: &mut Kernel, rewind: Rewind, effects: &mut Effects) {
         for (&(group, topic), subscription) in &mut self.subscriptions {
-            let ahead = subscription.ends.range((rewind.to, 0, 0)..).copied();
+            let ahead = subscription.ends.at_least(rewind.to);
             for (_, queue, offset) in Vec::from_iter(ahead) {
                 let progress = subscription.queues.get(&queue);
                 let Some(&lease) = progress.and_then(|progress| progress.leases.get(&offset)) else {

@@ -24,8 +24,9 @@ use super::commands::lite::{
     AppendLite, ExpireLite, GroupAttributes, LiteAction, LiteStart, SetGroupAttributes, SyncLite,
 };
 use super::ends::QueueOfGroup;
-use super::progress::{Progress, Subscription};
+use super::progress::Progress;
 use super::results::LiteSynced;
+use super::subscription::Subscription;
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::in_map;
 use crate::encoding::record_keys::RecordKey;

@@ -3,6 +3,7 @@
 //! | Modules | Contents |
 //! |---|---|
 //! | [`progress`], [`leases`], [`order`], [`drains`], [`planner`] | receiving single messages |
+//! | [`subscription`], [`lease_index`], [`watchers`] | what is derived from the leases |
 //! | [`offsets`], [`members`], [`heartbeats`], [`mode`] | consuming by offsets, and changing between the two |
 //! | [`retries`], [`dead_letters`] | messages that failed |
 //! | [`ends`], [`expiry`] | messages that were skipped or deleted |
@@ -20,6 +21,7 @@ mod group_options;
 pub(crate) mod heartbeats;
 mod idle_groups;
 mod invariants;
+mod lease_index;
 pub(crate) mod leases;
 mod lite;
 pub(crate) mod members;
@@ -31,6 +33,8 @@ pub(crate) mod progress;
 pub(crate) mod queries;
 pub(crate) mod results;
 mod retries;
+mod subscription;
+mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -48,7 +52,7 @@ use self::members::Members;
 use self::mode::ByOffsets;
 use self::offsets::GroupOffsets;
 use self::planner::reservations::Reservations;
-use self::progress::Subscription;
+use self::subscription::Subscription;
 use crate::kernel::Kernel;
 use crate::kernel::effects::Effects;
 use crate::kernel::feature::{DeletedMessages, Feature, OwedScan};

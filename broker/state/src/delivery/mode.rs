@@ -44,7 +44,8 @@ use ledgermq_common::limits::CLIENT_EXPIRY_MS;
 
 use super::Delivery;
 use super::commands::mode::{SetGroupMode, SetPops};
-use super::progress::{Progress, Subscription};
+use super::progress::Progress;
+use super::subscription::Subscription;
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::{in_map, in_set};
 use crate::encoding::record_keys::RecordKey;

@@ -20,8 +20,9 @@ use ledgermq_common::{LogIndex, QueueId, QueueOffset, ResetMark, features};
 
 use super::Delivery;
 use super::commands::offset::{CommitOffset, ResetProgress, SetOffset};
-use super::progress::{Lease, Subscription};
+use super::progress::{Lease, Progress};
 use super::results::CommitOutcome;
+use super::subscription::Subscription;
 use crate::defects::{self, Defect};
 use crate::encoding::encoded::encoded_fields;
 use crate::encoding::record::in_map;
@@ -317,9 +318,7 @@ impl Subscription {
         for (offset, lease) in held {
             self.end_lease(QueueId(queue), QueueOffset(offset), lease);
         }
-        let progress = self.progress_mut(queue, next);
-        progress.next = next;
-        progress.holes.clear();
+        *self.progress_mut(queue, next) = Progress::starting_at(next);
     }
 }
 

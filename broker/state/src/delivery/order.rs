@@ -22,8 +22,9 @@ use super::Delivery;
 use super::commands::order::{LeaseInOrder, OrderedMessage, OrderedPart};
 use super::drains::Served;
 use super::leases::Granting;
-use super::progress::{Lease, Subscription};
+use super::progress::Lease;
 use super::results::Granted;
+use super::subscription::Subscription;
 use crate::defects::{self, Defect};
 use crate::encoding::record_keys::RecordKey;
 use crate::kernel::Kernel;
@@ -139,9 +140,7 @@ impl Granting<'_> {
         }
         progress.see(offset, offset + 1);
         let lease = Lease { order, ..self.new_lease(1) };
-        let before = subscription.progress_mut(queue.get(), range.min).leases.insert(offset, lease);
-        assert_eq!(before, None, "an unseen message has no lease");
-        subscription.index_lease(queue.get(), offset, &lease);
+        subscription.add_leases(queue.get(), &[(offset, lease)]);
         Some(lease)
     }
 }

@@ -11,7 +11,7 @@
 //! A hole comes about when two receives are planned one after the other and their entries reach the
 //! log the other way round, or the first one not at all: what lies between is not seen yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut as _, BytesMut};
@@ -19,6 +19,7 @@ use ledgermq_common::clock::UnixMillis;
 
 use super::Delivery;
 use super::results::DeliveryOutcome;
+use super::watchers::Watchers;
 use crate::defects::{self, Defect};
 use crate::encoding::encoded::Encoded;
 use crate::encoding::record::Record;
@@ -61,12 +62,22 @@ impl Lease {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// Only its methods may change it, because they tell the watchers.
+#[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) struct Progress {
     pub(crate) next: u64,
     /// Unseen ranges below `next`: start → end. Disjoint and not empty.
     pub(crate) holes: BTreeMap<u64, u64>,
     pub(crate) leases: BTreeMap<u64, Lease>,
+    watchers: Watchers,
+}
+
+/// The stored fields.
+impl std::fmt::Debug for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { next, holes, leases, watchers: _ } = self;
+        f.debug_struct("Progress").field("next", next).field("holes", holes).field("leases", leases).finish()
+    }
 }
 
 const AUTO_RENEW: u8 = 1;
@@ -126,7 +137,7 @@ impl Encoded for Progress {
         if holes.iter().any(|(start, end)| start >= end || *end > next) {
             return Err(reader.malformed("holes"));
         }
-        Ok(Self { next, holes, leases: Encoded::read(reader, "leases")? })
+        Ok(Self { next, holes, leases: Encoded::read(reader, "leases")?, watchers: Watchers::default() })
     }
 }
 
@@ -179,6 +190,7 @@ impl Progress {
         if from >= to {
             return;
         }
+        self.watchers.notify(from..to);
         let touched: Vec<(u64, u64)> = self
             .holes
             .range(..to)
@@ -201,6 +213,39 @@ impl Progress {
             }
             self.next = to;
         }
+    }
+
+    /// Makes a consumed offset unseen.
+    pub(super) fn reopen(&mut self, offset: u64) {
+        if !self.is_unseen(offset) {
+            self.holes.insert(offset, offset + 1);
+            self.watchers.clear();
+        }
+    }
+
+    /// Only [`Subscription`](super::subscription::Subscription) calls this, because it indexes the leases.
+    pub(super) fn put_lease(&mut self, offset: u64, lease: Lease) {
+        assert_eq!(self.leases.insert(offset, lease), None, "a message has one lease");
+        self.watchers.notify(offset..offset + 1);
+    }
+
+    /// Only within [`Subscription::end_leases`](super::subscription::Subscription::end_leases).
+    pub(super) fn take_lease(&mut self, offset: u64) -> Option<Lease> {
+        let lease = self.leases.remove(&offset)?;
+        self.watchers.notify(offset..offset + 1);
+        Some(lease)
+    }
+
+    pub(super) fn watchers(&self) -> &Watchers {
+        &self.watchers
+    }
+
+    /// The unseen ranges within `from..to`, in order.
+    pub(super) fn unseen_within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
+        let holes =
+            self.holes.range(..from).next_back().into_iter().chain(self.holes.range(from..to.max(from)));
+        let ranges = holes.map(|(&start, &end)| (start, end)).chain([(self.next, to)]);
+        ranges.map(move |(start, end)| (start.max(from), end.min(to))).filter(|(start, end)| start < end)
     }
 
     /// Unseen ranges in order, up to the queue's end `max`.
@@ -228,20 +273,6 @@ impl Delivery {
     pub(crate) fn is_subscribed(&self, group: ConsumerGroupId, topic: TopicId) -> bool {
         self.subscriptions.contains_key(&(group, topic))
     }
-}
-
-/// A consumer group in a topic.
-#[derive(Debug, Default)]
-pub(crate) struct Subscription {
-    pub(crate) queues: BTreeMap<u32, Arc<Progress>>,
-    /// The ends of all leases: (until, queue, offset). Derived from `queues`.
-    pub(crate) ends: BTreeSet<(UnixMillis, u32, u64)>,
-    /// The leases by the receive that made them: (receive, queue, offset). Derived from `queues`.
-    pub(crate) receives: BTreeSet<(AttemptHash, u32, u64)>,
-    /// The leased offsets by queue and order key. Derived from `queues`.
-    pub(crate) orders: BTreeMap<(u32, OrderKey), BTreeSet<u64>>,
-    /// The leases by attempt: (attempt, queue, offset). Derived from `queues`.
-    pub(crate) attempts: BTreeSet<(u32, u32, u64)>,
 }
 
 impl Delivery {

@@ -24,6 +24,7 @@ struct Growing {
     topic: TopicId,
     group: ConsumerGroupId,
     keys: BTreeMap<(QueueId, QueueOffset), OrderKey>,
+    memory: Arc<FilterMemory>,
 }
 
 impl Growing {
@@ -42,7 +43,7 @@ impl Growing {
         else {
             panic!("a group");
         };
-        Self { replica, topic, group, keys: BTreeMap::new() }
+        Self { replica, topic, group, keys: BTreeMap::new(), memory: Arc::default() }
     }
 
     fn prepare(&mut self, generation: u32, queues: u32) -> Answer {
@@ -108,7 +109,10 @@ impl Growing {
     }
 
     fn receive(&mut self, max: u32) -> Vec<Granted> {
-        let request = self.replica.request(self.group, self.topic, max);
+        let request = ReceiveRequest {
+            memory: Arc::clone(&self.memory),
+            ..self.replica.request(self.group, self.topic, max)
+        };
         let keys = &self.keys;
         let mut order_of = |queue, offset, _: IndexEntry| keys.get(&(queue, offset)).copied();
         let Some(plan) = self.replica.state.plan_ordered_receive(&request, &mut order_of) else {

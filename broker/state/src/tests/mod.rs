@@ -235,6 +235,8 @@ impl Replica {
             now: self.now,
             filter: TagFilter::All,
             others: OthersWant::default(),
+            skipped_min: PLAN_SKIPPED_ENTRIES_MIN,
+            memory: Arc::default(),
         }
     }
 

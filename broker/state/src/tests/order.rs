@@ -14,6 +14,7 @@ struct Ordered {
     group: ConsumerGroupId,
     keys: Keys,
     sent: u32,
+    memory: Arc<FilterMemory>,
 }
 
 pub(super) fn grouped(queue: u32, id: &str, message_group: &str) -> NewMessage {
@@ -34,7 +35,7 @@ impl Ordered {
         else {
             panic!("a group");
         };
-        Self { replica, topic, group, keys: Keys::default(), sent: 0 }
+        Self { replica, topic, group, keys: Keys::default(), sent: 0, memory: Arc::default() }
     }
 
     fn send(&mut self, queue: u32, message_group: &str) -> u64 {
@@ -46,10 +47,20 @@ impl Ordered {
     }
 
     fn plan(&self, max: u32) -> Option<OrderedPlan> {
-        let request = self.replica.request(self.group, self.topic, max);
+        self.plan_for(&self.request(max))
+    }
+
+    fn request(&self, max: u32) -> ReceiveRequest {
+        ReceiveRequest {
+            memory: Arc::clone(&self.memory),
+            ..self.replica.request(self.group, self.topic, max)
+        }
+    }
+
+    fn plan_for(&self, request: &ReceiveRequest) -> Option<OrderedPlan> {
         let keys = &self.keys;
         let mut order_of = |queue, offset, _: IndexEntry| keys.0.get(&(queue, offset)).copied();
-        self.replica.state.plan_ordered_receive(&request, &mut order_of)
+        self.replica.state.plan_ordered_receive(request, &mut order_of)
     }
 
     fn propose(&mut self, plan: &OrderedPlan, invisible_ms: u64, attempt_id: &str) -> Vec<Granted> {
@@ -322,6 +333,124 @@ fn holders_survive_a_restart_and_a_snapshot() {
         steps.replica = replica;
         assert_eq!(places(&steps.receive(10)), [1], "a is held");
         steps.replica.state.close().expect("closed");
+    }
+}
+
+#[test]
+fn a_plan_examines_neither_the_blocked_backlog_nor_the_leases() {
+    let mut steps = Ordered::new(1);
+    for number in 0..3_000 {
+        steps.send(0, &(number % 500).to_string());
+    }
+    let mut held = steps.receive(500);
+    assert_eq!((held.len(), steps.receive(1)), (500, Vec::new()), "every key is held");
+    let before = steps.memory.examined();
+    for (round, delivery) in (0..100).zip(held.drain(..)) {
+        steps.ack(&[delivery]);
+        assert_eq!(places(&steps.receive(1)), [500 + round]);
+        assert_eq!(steps.receive(1), []);
+    }
+    // The message that is taken, its lease, and the message that moves into the window.
+    assert_eq!(steps.memory.examined() - before, 3 * 100);
+}
+
+#[test]
+fn an_unwanted_message_is_examined_once_and_skipped_with_the_next_delivery() {
+    let mut steps = Ordered::new(1);
+    for _ in 0..50 {
+        let offset = steps.send(0, "a");
+        let mut plan = steps.plan(10).expect("the new message");
+        assert_eq!(Vec::from_iter(plan.messages().iter().map(|of| of.offset.get())), [offset]);
+        plan.reject(&[at(0, offset)]);
+        plan.settle();
+        assert!(steps.plan(10).is_none());
+    }
+    steps.send(0, "a");
+    assert_eq!(places(&steps.receive(10)), [50]);
+    assert_eq!(steps.replica.state.lag(steps.group, steps.topic), Lag { ready: 0, in_flight: 1 });
+}
+
+/// Any command that changes a progress, also one that no ordered plan has made.
+#[derive(Debug, Clone)]
+enum Change {
+    Send(u8),
+    Receive(u32, u64),
+    ReceiveUnordered(u32, u64),
+    Ack(usize),
+    Pass(u64),
+    Reset(u64),
+    AttemptsMax(u32),
+    ReleaseClient,
+    /// A plan by a clock that is ahead, and is then set back.
+    PlanAhead(u64),
+    /// The next change copies the progress.
+    Snapshot,
+}
+
+fn changes() -> impl Strategy<Value = Vec<(Change, bool)>> {
+    let change = prop_oneof![
+        12 => (0u8..5).prop_map(Change::Send),
+        8 => (1u32..6, 1u64..20_000).prop_map(|(max, ms)| Change::Receive(max, ms)),
+        1 => (1u32..4, 1u64..5_000).prop_map(|(max, ms)| Change::ReceiveUnordered(max, ms)),
+        8 => any::<usize>().prop_map(Change::Ack),
+        4 => (0u64..15_000).prop_map(Change::Pass),
+        1 => (0u64..30).prop_map(Change::Reset),
+        1 => (1u32..5).prop_map(Change::AttemptsMax),
+        1 => Just(Change::ReleaseClient),
+        1 => (0u64..20_000).prop_map(Change::PlanAhead),
+        1 => Just(Change::Snapshot),
+    ];
+    proptest::collection::vec((change, any::<bool>()), 1..150)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn a_plan_from_memory_equals_one_without(changes in changes()) {
+        let mut steps = Ordered::new(1);
+        let (consumer_group, topic) = (steps.group, steps.topic);
+        let (mut granted, mut snapshots) = (Vec::new(), Vec::new());
+        for (change, is_compared) in changes {
+            match change {
+                Change::Send(group) => {
+                    steps.send(0, &group.to_string());
+                }
+                Change::Receive(max, ms) => {
+                    if let Some(plan) = steps.plan(max) {
+                        granted.extend(steps.propose(&plan, ms, ""));
+                    }
+                }
+                Change::ReceiveUnordered(max, ms) => granted.extend(steps.replica.receive(consumer_group, topic, max, ms)),
+                Change::Ack(_) if granted.is_empty() => {}
+                Change::Ack(which) => {
+                    steps.replica.ack(consumer_group, topic, &[granted.swap_remove(which % granted.len())]);
+                }
+                Change::Pass(ms) => steps.replica.pass_ms(ms),
+                Change::Reset(offset) => {
+                    let reset = ResetProgress { consumer_group, topic, queues: vec![at(0, offset)], id: ResetId::default() };
+                    steps.replica.propose(&Command::ResetProgress(reset));
+                }
+                Change::AttemptsMax(attempts_max) => {
+                    let settings = ConsumerGroupSettings { fifo: true, attempts_max, ..ConsumerGroupSettings::default() };
+                    let update = UpdateConsumerGroup { name: "workers".to_owned(), settings };
+                    steps.replica.propose(&Command::UpdateConsumerGroup(update));
+                }
+                Change::ReleaseClient => {
+                    let release = ReleaseClient { consumer_group, client: ClientHash::of("client") };
+                    steps.replica.propose(&Command::ReleaseClient(release));
+                }
+                Change::PlanAhead(ms) => {
+                    let now = steps.replica.now.saturating_add_ms(ms);
+                    drop(steps.plan_for(&ReceiveRequest { now, ..steps.request(4) }));
+                }
+                Change::Snapshot => snapshots.push(steps.replica.state.snapshot().expect("a snapshot")),
+            }
+            if is_compared {
+                let planned = |request| steps.plan_for(&request).map(|plan| plan.messages().to_vec());
+                prop_assert_eq!(planned(steps.request(4)), planned(steps.replica.request(consumer_group, topic, 4)));
+            }
+        }
     }
 }
 

@@ -1,4 +1,5 @@
 use super::*;
+use crate::delivery::HasDelivery as _;
 
 fn topic_with(queues: u32, messages: &[NewMessage]) -> (Replica, ConsumerGroupId, TopicId) {
     let mut replica = Replica::in_memory();
@@ -150,6 +151,52 @@ fn a_long_stretch_without_a_match_is_worth_an_entry_of_its_own() {
     drop(skip);
     let plan = replica.state.plan_receive(&request).expect("the match");
     assert_eq!(planned(&plan), [(0, PLAN_SCAN_ENTRIES_MAX + 10)]);
+}
+
+#[test]
+fn a_message_with_another_tag_is_examined_once_and_skipped_with_the_next_delivery() {
+    let (mut replica, group, topic) = topic_with(2, &[tagged(0, "first", Some("red"))]);
+    let request = ReceiveRequest { filter: TagFilter::tags(["blue"]), ..replica.request(group, topic, 8) };
+    for number in 1..200 {
+        replica.send(topic, &[tagged(number % 2, &format!("{number}"), Some("red"))]);
+        assert!(replica.state.plan_receive(&request).is_none());
+    }
+    replica.send(topic, &[tagged(0, "wanted", Some("blue"))]);
+    let plan = replica.state.plan_receive(&request).expect("the match");
+    assert_eq!(offsets(&propose(&mut replica, &plan)), [(0, 100)]);
+    assert_eq!(request.memory.examined(), 201);
+    assert_eq!(replica.state.lag(group, topic), Lag { ready: 0, in_flight: 1 });
+}
+
+#[test]
+fn a_rejected_message_is_planned_once_and_skipped_when_enough_have_gathered() {
+    let (mut replica, group, topic) = topic_with(1, &[message(0, "first")]);
+    let request = ReceiveRequest { skipped_min: 10, ..replica.request(group, topic, 8) };
+    for offset in 0..10 {
+        let mut plan = replica.state.plan_receive(&request).expect("the new message");
+        assert_eq!(planned(&plan), [(0, offset)]);
+        plan.reject_nth(0);
+        assert_eq!(plan.is_worth_proposing(request.skipped_min), offset == 9);
+        if offset == 9 {
+            assert_eq!(propose(&mut replica, &plan), []);
+        } else {
+            plan.postpone();
+            assert!(replica.state.plan_receive(&request).is_none());
+            replica.send(topic, &[message(0, &format!("{offset}"))]);
+        }
+    }
+    assert_eq!(replica.state.lag(group, topic), Lag { ready: 0, in_flight: 0 });
+}
+
+#[test]
+fn the_leases_of_one_receive_share_an_entry_in_each_index() {
+    let messages: Vec<NewMessage> = (0..64).map(|n| message(0, &format!("{n}"))).collect();
+    let (mut replica, group, topic) = topic_with(1, &messages);
+    let granted = replica.receive(group, topic, 64, 10_000);
+    let entries = |replica: &Replica| replica.state.applied_state().delivery().index_entries(group, topic);
+    assert_eq!(entries(&replica), [1; 3]);
+    replica.ack(group, topic, &granted);
+    assert_eq!(entries(&replica), [0; 3]);
 }
 
 #[test]

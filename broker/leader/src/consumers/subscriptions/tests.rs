@@ -49,7 +49,7 @@ async fn members_that_agree_are_no_conflict_whatever_the_order_of_their_tags() {
     bed.join("b", &tags(&["y", "x"])).expect("room");
     assert_eq!(bed.to_record(), Vec::<String>::new());
     assert_eq!(bed.subscriptions.conflicts(10), []);
-    assert!(bed.subscriptions.others(KEY, &FilterText::of(&tags(&["x", "y"]))).plan.tags.is_empty());
+    assert!(bed.subscriptions.others(KEY, &FilterText::of(&tags(&["x", "y"])), false).plan.tags.is_empty());
     bed.join("c", &Filter::All).expect("room");
     assert_eq!(bed.to_record(), ["*", "tag x||y"]);
     let conflict = &bed.subscriptions.conflicts(10)[0];
@@ -62,6 +62,20 @@ async fn members_that_agree_are_no_conflict_whatever_the_order_of_their_tags() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_a_filter_has_examined_is_forgotten_when_another_filter_or_order_comes() {
+    let (bed, x) = (Bed::new(), tags(&["x"]));
+    let memory = |is_fifo| bed.subscriptions.others(KEY, &FilterText::of(&x), is_fifo).memory;
+    bed.join("a", &x).expect("room");
+    let alone = memory(false);
+    bed.join("b", &x).expect("room");
+    assert!(Arc::ptr_eq(&alone, &memory(false)));
+    bed.join("c", &tags(&["y"])).expect("room");
+    let with_y = memory(false);
+    assert!(!Arc::ptr_eq(&alone, &with_y), "the new member may want what nobody wanted");
+    assert!(!Arc::ptr_eq(&with_y, &memory(true)), "the order keys are other ones");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_filter_of_a_dead_member_lapses_and_that_of_one_that_waits_or_is_heard_of_does_not() {
     let bed = Bed::new();
     let (x, y, z) = (tags(&["x"]), tags(&["y"]), tags(&["z"]));
@@ -70,7 +84,7 @@ async fn the_filter_of_a_dead_member_lapses_and_that_of_one_that_waits_or_is_hea
     }
     bed.leave("silent", &x);
     bed.leave("speaks", &z);
-    let left = bed.subscriptions.others(KEY, &FilterText::of(&y)).plan.left;
+    let left = bed.subscriptions.others(KEY, &FilterText::of(&y), false).plan.left;
     assert!(left.add(0, 7));
     tokio::time::advance(LAPSE - Duration::from_millis(1)).await;
     bed.sweep();
@@ -111,7 +125,7 @@ async fn a_new_leader_holds_what_the_log_says_until_it_lapses() {
     let x = tags(&["x"]);
     bed.join("a", &x).expect("room");
     assert_eq!(bed.to_record(), bed.recorded);
-    let others = bed.subscriptions.others(KEY, &FilterText::of(&x));
+    let others = bed.subscriptions.others(KEY, &FilterText::of(&x), false);
     assert_eq!(others.plan.tags.len(), 2);
     assert!(others.plan.may_match(ledgermq_state::tag_code("y")));
     bed.subscriptions.terminated(KEY.0, ClientHash::of("a"));

@@ -2,12 +2,13 @@
 //! message groups.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
 use ledgermq_state as state;
 use ledgermq_state::{ConsumerGroupView, IndexEntry, OrderKey, OrderedPlan, TopicView, Typed};
 
-use super::{Look, RECEIVE_BYTES_MAX, Records, fills_answer};
+use super::{Look, RECEIVE_BYTES_MAX, Records};
 use crate::consumers::subscriptions::Others;
 use crate::consumers::wanted::{SQL_EXAMINED_MAX, Wanted};
 use crate::delivery::order_keys;
@@ -34,8 +35,8 @@ pub(super) fn check_queue_order(
 
 impl super::Poll<'_> {
     /// As `look`, for a group that consumes in order.
-    pub(super) async fn look_in_order(&self, skipped_min: usize, others: &Others) -> Result<Look, Ended> {
-        let Some(mut plan) = self.plan_in_order(others)? else { return Ok(Look::Nothing) };
+    pub(super) async fn look_in_order(&self, skipped_min: u64, others: &Others) -> Result<Look, Ended> {
+        let Some(mut plan) = self.plan_in_order(skipped_min, others)? else { return Ok(Look::Nothing) };
         let gaps = plan.take_gaps(self.client).map(Typed::LeaseMessages);
         if let Some(skip) = &gaps {
             // If the topic or the consumer group is gone, the next look reports that.
@@ -47,15 +48,15 @@ impl super::Poll<'_> {
             .load(plan.messages().iter().map(|m| (m.entry.physical, m.entry.record_bytes)));
         loading.await;
         let mut records = Records::default();
-        let Judged { unwanted, is_left } = self.judge(&mut plan, &mut records, others);
-        let is_sql = matches!(self.wanted, Wanted::Sql(_));
-        if plan.is_empty() || (is_sql && plan.messages().is_empty() && unwanted < skipped_min) {
+        // The planner returns a plan without messages only if it is due.
+        let may_wait = matches!(self.wanted, Wanted::Sql(_)) && !plan.messages().is_empty();
+        let is_left = self.judge(&mut plan, &mut records, others);
+        if plan.is_empty() || (may_wait && plan.messages().is_empty() && plan.skipped() < skipped_min) {
             plan.settle();
             self.wake_others(is_left);
             return Ok(if gaps.is_some() { Look::Again } else { Look::Nothing });
         }
         let planned: Vec<_> = plan.messages().iter().map(|m| ((m.queue, m.offset), m.entry)).collect();
-        let more = planned.len() >= self.batch as usize || fills_answer(&planned);
         let command = Typed::LeaseInOrder(plan.command(
             self.client,
             self.request.invisible_ms,
@@ -64,11 +65,11 @@ impl super::Poll<'_> {
         ));
         let granted = self.propose_lease(command, planned.len(), move || plan.settle()).await;
         self.wake_others(is_left);
-        self.deliver(granted?, &planned, records, more)
+        self.deliver(granted?, &planned, records)
     }
 
     /// An unreadable message blocks its queue. That is an error once no other queue has a message.
-    fn plan_in_order(&self, others: &Others) -> Result<Option<OrderedPlan>, Refused> {
+    fn plan_in_order(&self, skipped_min: u64, others: &Others) -> Result<Option<OrderedPlan>, Refused> {
         let mut unreadable = None;
         let topic = self.topic.id;
         let mut order_of = |queue, offset, entry: IndexEntry| {
@@ -92,6 +93,8 @@ impl super::Poll<'_> {
             now: self.delivery.kernel.now(),
             filter: self.wanted.tags(),
             others: others.plan.clone(),
+            skipped_min,
+            memory: Arc::clone(&others.memory),
         };
         match (self.delivery.kernel.state.plan_ordered_receive(&request, &mut order_of), unreadable) {
             (None, Some(error)) => Err(error),
@@ -100,8 +103,8 @@ impl super::Poll<'_> {
     }
 
     /// Leaves in the plan what fits into one answer and is wanted. What comes behind a message for others
-    /// in its message group waits for it.
-    fn judge(&self, plan: &mut OrderedPlan, records: &mut Records, others: &Others) -> Judged {
+    /// in its message group waits for it. Returns whether something was left that was not known to be for others.
+    fn judge(&self, plan: &mut OrderedPlan, records: &mut Records, others: &Others) -> bool {
         let planned: Vec<_> = plan.messages().iter().map(|m| (m.queue, m.offset, m.entry, m.order)).collect();
         let mut blocked = BTreeSet::new();
         let (mut left, mut is_left) = (Vec::new(), false);
@@ -140,12 +143,6 @@ impl super::Poll<'_> {
         }
         plan.reject(&unwanted);
         plan.leave(&left);
-        Judged { unwanted: unwanted.len(), is_left }
+        is_left
     }
-}
-
-struct Judged {
-    unwanted: usize,
-    /// Something was left for others that was not known to be for them.
-    is_left: bool,
 }

@@ -31,7 +31,7 @@ impl super::Poll<'_> {
             self.request.attempt_id.as_deref().unwrap_or_default(),
         ));
         let granted = self.propose_lease(command, planned.len(), || {}).await?;
-        self.deliver(granted, &planned, Records::default(), false)
+        self.deliver(granted, &planned, Records::default())
     }
 }
 

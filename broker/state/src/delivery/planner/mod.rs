@@ -13,10 +13,14 @@
 //! What the receive does not want is passed over by the same entry, unless another member of the group
 //! may want it: then it is left where it is ([`left`]). Offsets without a message
 //! ([`queue_reads`](crate::storage::reads)) are always skipped, and an ended lease of such an offset is finished.
+//!
+//! A few unwanted messages are not worth an entry. They are [remembered](memory), and a later plan skips them unread.
 
 pub(crate) mod left;
+pub(crate) mod memory;
 pub(crate) mod order;
 pub(crate) mod reservations;
+mod window;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +30,11 @@ use ledgermq_common::message::MessageType;
 use ledgermq_common::{QueueId, QueueOffset};
 
 use self::left::{HOLES_OF_QUEUE_MAX, OthersWant};
+use self::memory::FilterMemory;
 use self::reservations::Reservation;
 use super::HasDelivery;
 use super::commands::lease::{LeaseMessages, LeasePart};
-use super::progress::Subscription;
+use super::subscription::Subscription;
 use crate::index::consume_queue::span::IndexEntry;
 use crate::kernel::lite::is_lite;
 use crate::kernel::state::State;
@@ -40,7 +45,7 @@ use crate::storage::reads::QueueRead;
 
 /// Index entries one plan looks at; a filter that matches little is served in steps of this.
 pub const PLAN_SCAN_ENTRIES_MAX: u64 = 4_096;
-/// A plan without a message is worth an entry in the log once it moves the group on by this much.
+/// The usual [`ReceiveRequest::skipped_min`].
 pub const PLAN_SKIPPED_ENTRIES_MIN: u64 = 1_024;
 /// Fewer unwanted messages are passed at this age, or at half their retention.
 const UNWANTED_AGE_MS_MAX: u64 = 60_000;
@@ -69,6 +74,10 @@ pub struct ReceiveRequest {
     pub now: UnixMillis,
     pub filter: TagFilter,
     pub others: OthersWant,
+    /// A plan without a message is worth an entry in the log once it moves the group on by this much.
+    pub skipped_min: u64,
+    /// Shared by the receives with this filter.
+    pub memory: Arc<FilterMemory>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,6 +154,9 @@ pub struct LeasePlan {
     /// Ended leases whose messages compaction has removed.
     removed: Vec<(QueueId, QueueOffset)>,
     has_gaps: bool,
+    /// Unwanted by the index or by the memory.
+    skipped: u64,
+    memory: Arc<FilterMemory>,
     reservation: Reservation,
 }
 
@@ -181,6 +193,27 @@ impl LeasePlan {
     /// Whether it moves the group past offsets that have no message, which is always worth an entry.
     pub fn passes_gaps(&self) -> bool {
         self.has_gaps || !self.removed.is_empty()
+    }
+
+    /// Whether it should be proposed once its messages are judged; otherwise [postpone](Self::postpone) it.
+    pub fn is_worth_proposing(&self, skipped_min: u64) -> bool {
+        let rejected = || self.choices.iter().filter(|choice| choice.decision == Decision::Reject);
+        // The planner returns a plan without messages only if it is due.
+        self.messages.is_empty()
+            || self.delivers() > 0
+            || self.passes_gaps()
+            || self.skipped + rejected().count() as u64 >= skipped_min
+            // The memory has no ended leases.
+            || rejected().any(|choice| choice.part.is_none())
+    }
+
+    /// Remembers what it skips, for a later plan. It must deliver nothing.
+    pub fn postpone(self) {
+        assert_eq!(self.delivers(), 0, "a wanted message must not be remembered as unwanted");
+        let parts = self.command(ClientHash::NONE, 0, false, "").parts;
+        let ranges = parts.iter().map(|part| (part.queue.get(), part.from.get(), part.to.get()));
+        self.memory.set_unwanted(&Vec::from_iter(ranges.filter(|(_, from, to)| from < to)));
+        self.settle();
     }
 
     /// How many messages are to be delivered.
@@ -354,10 +387,11 @@ impl<S: HasDelivery> State<S> {
             choices: Vec::new(),
             removed: Vec::new(),
             has_gaps: false,
+            skipped: 0,
+            memory: Arc::clone(&request.memory),
             reservation: Reservation::new(self, request),
         };
         let mut scanned = 0;
-        let mut skipped = 0;
         let mut is_left = false;
         let is_empty = {
             // One plan of a subscription at a time: what it finds free is still free when it reserves.
@@ -393,22 +427,27 @@ impl<S: HasDelivery> State<S> {
                         if examine == 0 {
                             break;
                         }
-                        let (at, to) = (QueueOffset(from), QueueOffset(to));
+                        let known = request.memory.unwanted_until(queue, from).min(to);
+                        let (at, to) = (QueueOffset(known), QueueOffset(to));
                         let read = self.read_queue(request.topic, QueueId(queue), at, to, examine as u32);
                         scanned += read.messages.len() as u64;
                         let mut unlimited = usize::MAX;
                         let holes_left = holes_left.get_mut(&queue).unwrap_or(&mut unlimited);
-                        let examined = plan.add_unseen(request, (queue, from), read, holes_left);
-                        skipped += examined.unwanted;
+                        let examined = plan.add_unseen(request, (queue, from, known), read, holes_left);
+                        plan.skipped += examined.unwanted;
                         is_left |= examined.is_left;
                     }
                 }
             }
+            request.memory.count_examined(scanned as usize);
+            let firsts = plan.parts.chunk_by(|a, b| a.queue == b.queue).filter_map(<[_]>::first);
             let is_empty = plan.messages.is_empty()
-                && skipped < PLAN_SKIPPED_ENTRIES_MIN
                 && !plan.passes_gaps()
-                && (skipped == 0 || !(self.is_closed() || self.has_aged_backlog(request)));
-            if !is_empty {
+                && !self.is_skip_due(request, plan.skipped, firsts.map(|part| (part.queue, part.from)));
+            if is_empty {
+                request.memory.set_unwanted(&plan.reservation.reserved.unseen);
+                lane.note_empty_plan();
+            } else {
                 plan.reservation.hold(&mut lane);
             }
             is_empty
@@ -420,16 +459,25 @@ impl<S: HasDelivery> State<S> {
         (!is_empty).then_some(plan)
     }
 
-    /// Unwanted messages must be passed before they expire, or they would be reported as lost.
-    fn has_aged_backlog(&self, request: &ReceiveRequest) -> bool {
+    /// Whether unwanted messages are worth an entry of their own. They must be skipped before they expire, or they would
+    /// be reported as lost. `firsts` has the first of each queue.
+    fn is_skip_due(
+        &self,
+        request: &ReceiveRequest,
+        unwanted: u64,
+        mut firsts: impl Iterator<Item = (QueueId, u64)>,
+    ) -> bool {
+        if unwanted == 0 {
+            return false;
+        }
         let retention_ms = self.topic_retention(request.topic, 0).retention_ms;
         let age_ms =
             if retention_ms == 0 { UNWANTED_AGE_MS_MAX } else { UNWANTED_AGE_MS_MAX.min(retention_ms / 2) };
-        let lags = self.queue_lags(Some(request.consumer_group), request.topic, request.now);
-        lags.iter().filter(|lag| lag.ready > 0).any(|lag| {
-            let oldest = self.stored_at(request.topic, lag.queue, lag.first_open.get());
-            oldest.is_some_and(|at| request.now.saturating_ms_since(at) >= age_ms)
-        })
+        let is_old = |(queue, offset)| {
+            self.stored_at(request.topic, queue, offset)
+                .is_some_and(|at| request.now.saturating_ms_since(at) >= age_ms)
+        };
+        unwanted >= request.skipped_min || self.is_closed() || firsts.any(is_old)
     }
 
     fn candidates(&self, request: &ReceiveRequest, lane: &reservations::Lane) -> Option<Candidates> {
@@ -453,7 +501,7 @@ impl<S: HasDelivery> State<S> {
         };
         let ended = subscription.ends.iter().take_while(|(until, _, _)| *until <= now);
         let others = &request.others;
-        for &(_, queue, offset) in ended.take(PLAN_SCAN_ENTRIES_MAX as usize) {
+        for (_, queue, offset) in ended.take(PLAN_SCAN_ENTRIES_MAX as usize) {
             if !is_chosen(queue) || lane.has_ended(queue, offset) {
                 continue;
             }
@@ -531,11 +579,12 @@ struct Examined {
 }
 
 impl LeasePlan {
-    /// Plans the unseen messages that were read from `from` on, in parts around what is left for others.
+    /// Plans the unseen messages from `from` on, in parts around what is left for others. Those below `known` are
+    /// unwanted, and the others were read.
     fn add_unseen(
         &mut self,
         request: &ReceiveRequest,
-        (queue, from): (u32, u64),
+        (queue, from, known): (u32, u64, u64),
         read: QueueRead,
         holes_left: &mut usize,
     ) -> Examined {
@@ -548,6 +597,12 @@ impl LeasePlan {
         let mut may_pass = |after_left: &mut bool| {
             !std::mem::take(after_left) || holes_left.checked_sub(1).map(|left| *holes_left = left).is_some()
         };
+        if known > from {
+            if !may_pass(&mut after_left) {
+                return examined;
+            }
+            (examined.end, examined.unwanted) = (known, known - from);
+        }
         let entries = read.messages.into_iter().map(|(offset, entry)| (offset.get(), Some(entry)));
         for (offset, entry) in entries.chain([(read.next.get(), None)]) {
             if offset > examined.end {

@@ -4,7 +4,8 @@
 //! blocked: a lease of the key is in force, or another plan that is not answered yet holds the key.
 //! What is blocked is left where it is, unseen, and the search goes on behind it, so a message group
 //! that is stuck holds up nobody else; it does so for [`ORDER_SCAN_ENTRIES_MAX`] messages of a queue,
-//! which bounds the holes in the group's progress and the work of one plan.
+//! which bounds the holes in the group's progress. The [`Window`] of the queue remembers them, so a plan
+//! visits only the keys that are ready and the messages that are new.
 //!
 //! A message that another member of the group wants by another filter blocks its key as well: what comes
 //! behind it in its message group has to wait for it.
@@ -14,25 +15,29 @@
 //!
 //! The index does not know message groups; whoever asks for a plan says what the key of an entry is.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use hashbrown::HashSet;
 use ledgermq_common::{QueueId, QueueOffset};
 
+use super::memory::FilterMemory;
 use super::reservations::{Lane, Reservation};
-use super::{PLAN_SKIPPED_ENTRIES_MIN, QueueChoice, ReceiveRequest, empty_part};
+use super::window::{QueueState, Window};
+use super::{QueueChoice, ReceiveRequest, empty_part};
 use crate::defects::{self, Defect};
 use crate::delivery::HasDelivery;
 use crate::delivery::commands::lease::{LeaseMessages, LeasePart};
 use crate::delivery::commands::order::{LeaseInOrder, OrderedMessage, OrderedPart};
-use crate::delivery::drains::Served;
+use crate::delivery::progress::Progress;
 use crate::index::consume_queue::span::IndexEntry;
 use crate::kernel::state::State;
 use crate::names::{ClientHash, OrderKey};
 
-/// Unseen messages of one queue that one plan looks at.
+/// Unseen messages of one queue that plans look at.
 pub const ORDER_SCAN_ENTRIES_MAX: u64 = 2_048;
+/// Index entries that are read at a time.
+const READ_ENTRIES: usize = 64;
 
 /// The order key of the message at a place; `None` if it cannot be read now.
 pub type OrderOf<'a> = &'a mut dyn FnMut(QueueId, QueueOffset, IndexEntry) -> Option<OrderKey>;
@@ -53,6 +58,7 @@ pub struct OrderedPlan {
     pass_over: Vec<(QueueId, QueueOffset)>,
     /// Offsets without a message, and their ended leases.
     gaps: Vec<LeasePart>,
+    memory: Arc<FilterMemory>,
     reservation: Reservation,
 }
 
@@ -64,6 +70,11 @@ impl OrderedPlan {
 
     /// These do not match after all: they will be consumed by the same entry.
     pub fn reject(&mut self, places: &[(QueueId, QueueOffset)]) {
+        for (queue, offset) in places {
+            if let Some(window) = self.memory.windows.lock().get_mut(&queue.get()) {
+                window.reject(offset.get());
+            }
+        }
         let rejected: BTreeSet<_> = places.iter().copied().collect();
         let planned = std::mem::take(&mut self.messages);
         let (pass_over, messages): (Vec<_>, Vec<_>) =
@@ -91,6 +102,15 @@ impl OrderedPlan {
     /// Whether proposing it would change anything.
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.pass_over.is_empty()
+    }
+
+    /// How many unwanted messages it skips.
+    pub fn skipped(&self) -> u64 {
+        self.pass_over.len() as u64
+    }
+
+    fn skip_unwanted(&mut self, queue: QueueId, window: &Window) {
+        self.pass_over.extend(window.unwanted().iter().map(|&offset| (queue, QueueOffset(offset))));
     }
 
     /// Leaves out the last messages; they are planned again by the next receive.
@@ -153,18 +173,6 @@ impl std::fmt::Debug for OrderedPlan {
     }
 }
 
-/// One queue as the state had it at one moment.
-#[derive(Debug, Default)]
-struct QueueState {
-    queue: u32,
-    served: Served,
-    blocked: HashSet<OrderKey>,
-    /// Ended leases: offset, order key.
-    ended: Vec<(u64, OrderKey)>,
-    /// Unseen ranges in order.
-    unseen: Vec<(u64, u64)>,
-}
-
 impl<S: HasDelivery> State<S> {
     /// Plans a receive. `None`: there is nothing for this group now, or the topic or group is gone.
     pub fn plan_ordered_receive(
@@ -176,6 +184,7 @@ impl<S: HasDelivery> State<S> {
             messages: Vec::new(),
             pass_over: Vec::new(),
             gaps: Vec::new(),
+            memory: Arc::clone(&request.memory),
             reservation: Reservation::new(self, request),
         };
         let mut is_left = false;
@@ -183,18 +192,44 @@ impl<S: HasDelivery> State<S> {
             // One plan of a subscription at a time: a key that is free now is free when it is reserved.
             let lane = plan.reservation.lane();
             let mut lane = lane.lock();
+            let mut windows = request.memory.windows.lock();
+            let mut with_unwanted = Vec::new();
             for queue in self.queues_in_turn(request)? {
                 if plan.messages.len() >= request.messages_max as usize {
                     break;
                 }
-                let Some(state) = self.queue_state(request, queue, &lane) else { continue };
-                is_left |= self.plan_queue(request, state, order_of, &mut plan);
+                let Some((window, unexamined)) = self.update_window(request, queue, &mut windows) else {
+                    continue;
+                };
+                if !window.is_blocked() {
+                    let queue = QueueId(queue);
+                    let mut search = Search::new(self, request, queue, window, unexamined, &mut plan);
+                    search.run(&lane, order_of);
+                    is_left |= search.is_left;
+                    plan.gaps.extend(window.gaps.iter().map(|gap| empty_part(queue, gap.start, gap.end)));
+                }
+                let is_kept = window.is_kept(&S::reservations(&self.local).window_slots);
+                let first_unwanted = window.unwanted().first().filter(|_| !window.is_blocked());
+                with_unwanted
+                    .extend(first_unwanted.map(|&first| (QueueId(queue), first, window.unwanted().len())));
+                if !is_kept {
+                    if first_unwanted.is_some() {
+                        plan.skip_unwanted(QueueId(queue), window);
+                    }
+                    windows.remove(&queue);
+                }
             }
-            let passed_over = plan.pass_over.len() as u64;
             let is_idle = plan.messages.is_empty()
                 && plan.gaps.is_empty()
-                && !self.is_worth_skipping(request, passed_over);
-            if !is_idle {
+                && !self.is_worth_skipping(request, &with_unwanted);
+            if is_idle {
+                lane.note_empty_plan();
+            } else {
+                for (queue, ..) in with_unwanted {
+                    if let Some(window) = windows.get(&queue.get()) {
+                        plan.skip_unwanted(queue, window);
+                    }
+                }
                 let keys: BTreeSet<(u32, OrderKey)> =
                     plan.messages.iter().map(|message| (message.queue.get(), message.order)).collect();
                 plan.reservation.reserved.orders = keys.into_iter().collect();
@@ -210,8 +245,8 @@ impl<S: HasDelivery> State<S> {
     }
 
     /// A few unwanted messages normally wait for the entry of a later one. An ended generation gets no later message,
-    /// and the next generation waits for it.
-    fn is_worth_skipping(&self, request: &ReceiveRequest, unwanted: u64) -> bool {
+    /// and the next generation waits for it. `unwanted` has the first offset and the count for each queue.
+    fn is_worth_skipping(&self, request: &ReceiveRequest, unwanted: &[(QueueId, u64, usize)]) -> bool {
         let is_draining = || {
             let applied = self.applied_state();
             applied
@@ -219,8 +254,9 @@ impl<S: HasDelivery> State<S> {
                 .first_undrained(applied.routing(), request.consumer_group, request.topic)
                 .is_some()
         };
-        unwanted >= PLAN_SKIPPED_ENTRIES_MIN
-            || (unwanted > 0 && (is_draining() || self.is_closed() || self.has_aged_backlog(request)))
+        let count = unwanted.iter().map(|&(_, _, count)| count as u64).sum();
+        self.is_skip_due(request, count, unwanted.iter().map(|&(queue, first, _)| (queue, first)))
+            || (count > 0 && is_draining())
     }
 
     fn queues_in_turn(&self, request: &ReceiveRequest) -> Option<Vec<u32>> {
@@ -237,7 +273,13 @@ impl<S: HasDelivery> State<S> {
         Some((first..queues).chain(0..first).collect())
     }
 
-    fn queue_state(&self, request: &ReceiveRequest, queue: u32, lane: &Lane) -> Option<QueueState> {
+    /// The window of a queue, and the unseen ranges behind it. `None` if the queue has nothing for the group.
+    fn update_window<'w>(
+        &self,
+        request: &ReceiveRequest,
+        queue: u32,
+        windows: &'w mut BTreeMap<u32, Window>,
+    ) -> Option<(&'w mut Window, VecDeque<(u64, u64)>)> {
         let applied = self.applied_state();
         let attempts_max =
             applied.kernel().consumer_groups.get(&request.consumer_group)?.settings.attempts_max;
@@ -245,108 +287,206 @@ impl<S: HasDelivery> State<S> {
         let served =
             applied.delivery().served(applied.routing(), request.consumer_group, request.topic, queue);
         let range = served.bound(range);
-        let now = applied.kernel().scalars.now.max(request.now);
-        let mut state =
-            QueueState { queue, served, blocked: lane.orders_of(queue).collect(), ..QueueState::default() };
         let stable_end = applied.batches().stable_end(request.topic, queue, range);
-        let mut add = |from: u64, to: u64| {
-            let (from, to) = (from.max(range.min), to.min(stable_end));
-            if from < to && (state.unseen.len() as u64) < ORDER_SCAN_ENTRIES_MAX {
-                state.unseen.push((from, to));
-            }
-        };
-        let subscription = applied.delivery().subscriptions.get(&(request.consumer_group, request.topic));
-        let Some(progress) = subscription.and_then(|subscription| subscription.queues.get(&queue)) else {
-            add(range.min, range.max);
-            return (!state.unseen.is_empty()).then_some(state);
-        };
-        progress.unseen(range.max).for_each(|(from, to)| add(from, to));
-        for (&offset, lease) in &progress.leases {
-            if offset >= range.max {
-                // Leased before the group consumed in order; not its turn before the generation is drained.
-                continue;
-            }
-            if lease.until <= now && !lease.is_last(attempts_max) {
-                state.ended.push((offset, lease.order));
-            } else if lease.order == OrderKey(0) {
-                // From the time before the group consumed in order: nobody knows what it holds up.
+        let progress = applied.delivery().progress_of((request.consumer_group, request.topic, queue));
+        let fresh = Progress::starting_at(range.min);
+        let unseen_from =
+            |from: u64| progress.unwrap_or(&fresh).unseen_within(from.max(range.min), stable_end);
+        let window = match windows.entry(queue) {
+            Entry::Occupied(window) => window.into_mut(),
+            Entry::Vacant(_)
+                if progress.is_none_or(|of| of.leases.is_empty()) && unseen_from(0).next().is_none() =>
+            {
                 return None;
-            } else if lease.until > now || !defects::is_active(Defect::ExhaustedPassed) {
-                // Held, or on its way to the dead letters.
-                state.blocked.insert(lease.order);
             }
-        }
-        (!state.unseen.is_empty() || !state.ended.is_empty()).then_some(state)
+            Entry::Vacant(place) => place.insert(Window::default()),
+        };
+        let now = applied.kernel().scalars.now.max(request.now);
+        request.memory.count_examined(window.update(QueueState {
+            progress,
+            range,
+            served,
+            attempts_max,
+            now,
+        }));
+        let unexamined = unseen_from(window.next).take(room_of(window)).collect();
+        Some((window, unexamined))
+    }
+}
+
+fn room_of(window: &Window) -> usize {
+    (ORDER_SCAN_ENTRIES_MAX as usize).saturating_sub(window.unseen())
+}
+
+/// Takes what is free of one queue, in the order of offsets.
+struct Search<'a, S: HasDelivery> {
+    state: &'a State<S>,
+    request: &'a ReceiveRequest,
+    queue: QueueId,
+    window: &'a mut Window,
+    plan: &'a mut OrderedPlan,
+    /// Unseen ranges that are not read yet.
+    unread: VecDeque<(u64, u64)>,
+    /// Unseen messages that are read and not examined yet, each with the start of the gap before it. The last item of a
+    /// read has no message.
+    read: VecDeque<(u64, u64, Option<IndexEntry>)>,
+    /// The keys that the plan has, and of which it may take more.
+    open: BTreeSet<OrderKey>,
+    /// Their next messages.
+    following: BTreeSet<u64>,
+    /// Something was left for others that was not known to be for them.
+    is_left: bool,
+}
+
+impl<'a, S: HasDelivery> Search<'a, S> {
+    fn new(
+        state: &'a State<S>,
+        request: &'a ReceiveRequest,
+        queue: QueueId,
+        window: &'a mut Window,
+        unread: VecDeque<(u64, u64)>,
+        plan: &'a mut OrderedPlan,
+    ) -> Self {
+        let (read, open, following) = Default::default();
+        Self { state, request, queue, window, plan, unread, read, open, following, is_left: false }
     }
 
-    /// Takes what is free of one queue, in the order of offsets. True: something was left for others that
-    /// was not known to be for them.
-    fn plan_queue(
-        &self,
-        request: &ReceiveRequest,
-        mut state: QueueState,
-        order_of: OrderOf<'_>,
-        plan: &mut OrderedPlan,
-    ) -> bool {
-        let others = &request.others;
-        let mut is_left = false;
-        let queue = QueueId(state.queue);
-        let mut ended = std::mem::take(&mut state.ended).into_iter().peekable();
-        let mut left = ORDER_SCAN_ENTRIES_MAX as u32;
-        // Each item has the start of the gap before it. The last item of a range has no message.
-        let unseen = std::mem::take(&mut state.unseen).into_iter().flat_map(|(mut from, to)| {
-            let read = self.read_queue(request.topic, queue, QueueOffset(from), QueueOffset(to), left);
-            left -= read.messages.len() as u32;
+    /// Ends early at a message that cannot be read: any message behind it might belong to its message group.
+    fn run(&mut self, lane: &Lane, order_of: OrderOf<'_>) -> Option<()> {
+        let mut from = 0;
+        while self.plan.messages.len() < self.request.messages_max as usize {
+            let known = self.window.ready_from(from).into_iter().chain(self.following.first().copied()).min();
+            let keyless = self.window.keyless_from(from);
+            let first = known.into_iter().chain(keyless).min();
+            if self.has_unseen_below(first.unwrap_or(u64::MAX)) {
+                self.examine_unseen(order_of)?;
+                continue;
+            }
+            let offset = first?;
+            if first == known {
+                self.take(offset, lane)?;
+            } else if let Some(entry) = self.locate(offset, true)? {
+                self.examine(offset, entry, true, order_of)?;
+                continue;
+            }
+            from = offset + 1;
+        }
+        Some(())
+    }
+
+    fn has_unseen_below(&mut self, offset: u64) -> bool {
+        let room = room_of(self.window);
+        if self.read.is_empty()
+            && room > 0
+            && let Some(&(from, to)) = self.unread.front().filter(|(from, _)| *from < offset)
+        {
+            let (topic, max) = (self.request.topic, room.min(READ_ENTRIES) as u32);
+            let read = self.state.read_queue(topic, self.queue, QueueOffset(from), QueueOffset(to), max);
+            self.unread.pop_front();
+            match read.next.get() {
+                // The queue has changed, and later ranges must not overtake this one.
+                next if next <= from => self.unread.clear(),
+                next if next < to => self.unread.push_front((next, to)),
+                _ => {}
+            }
             let entries = read.messages.into_iter().map(|(offset, entry)| (offset.get(), Some(entry)));
+            let mut gap = from;
             let entries = entries.chain([(read.next.get(), None)]);
-            entries.map(move |(offset, entry)| (std::mem::replace(&mut from, offset + 1), offset, entry))
-        });
-        let mut unseen = unseen.peekable();
-        while plan.messages.len() < request.messages_max as usize {
-            let again = match (ended.peek(), unseen.peek()) {
-                (None, None) => return is_left,
-                (Some((ended, _)), Some((_, unseen, _))) => ended < unseen,
-                (ended, _) => ended.is_some(),
-            };
-            let (offset, entry, known) = if again {
-                let Some((offset, order)) = ended.next() else { return is_left };
-                let offset = QueueOffset(offset);
-                match self.locate_delivery(request.consumer_group, request.topic, queue, offset) {
-                    Some(entry) => (offset, entry, (order != OrderKey(0)).then_some(order)),
-                    None if self.is_removed(request.topic, queue, offset) => {
-                        plan.gaps.push(LeasePart { finish: vec![offset], ..empty_part(queue, 0, 0) });
-                        continue;
-                    }
-                    None => return is_left,
-                }
-            } else {
-                let Some((gap, offset, entry)) = unseen.next() else { return is_left };
-                plan.gaps.extend((gap < offset).then(|| empty_part(queue, gap, offset)));
-                let Some(entry) = entry else { continue };
-                (QueueOffset(offset), entry, None)
-            };
-            let is_wanted = request.filter.may_match_entry(&entry);
-            let is_for_others = !others.is_nothing()
-                && (others.left.contains(state.queue, offset.get())
-                    || (!is_wanted && others.may_match(entry.tag_code)));
-            if !is_wanted && !is_for_others {
-                plan.pass_over.push((queue, offset));
-                continue;
+            self.read.extend(
+                entries.map(|(offset, entry)| (std::mem::replace(&mut gap, offset + 1), offset, entry)),
+            );
+        }
+        self.read.front().is_some_and(|&(gap, ..)| gap <= offset)
+    }
+
+    fn examine_unseen(&mut self, order_of: OrderOf<'_>) -> Option<()> {
+        let (gap, offset, entry) = self.read.pop_front()?;
+        self.window.gaps.extend((gap < offset).then_some(gap..offset));
+        self.window.next = offset;
+        match entry {
+            Some(entry) => {
+                self.examine(offset, entry, false, order_of)?;
+                self.window.next = offset + 1;
             }
-            // Without its key nothing behind it may be delivered: it might belong to the same group.
-            let Some(order) = known.or_else(|| order_of(queue, offset, entry)) else { return is_left };
-            if is_for_others {
-                is_left |= others.left.add(state.queue, offset.get());
-                state.blocked.insert(order);
-                continue;
+            // A long range without messages takes several plans.
+            None if gap < offset && self.unread.front().is_some_and(|(from, _)| *from == offset) => {
+                return None;
             }
-            if state.served.holds(offset.get(), order) {
-                continue;
+            None => {}
+        }
+        Some(())
+    }
+
+    /// Enters a message into the window.
+    fn examine(&mut self, offset: u64, entry: IndexEntry, again: bool, order_of: OrderOf<'_>) -> Option<()> {
+        self.request.memory.count_examined(1);
+        let order = match self.is_unwanted(offset, &entry) {
+            true => None,
+            false => Some(order_of(self.queue, QueueOffset(offset), entry)?),
+        };
+        self.window.add(offset, order, again);
+        if order.is_some_and(|order| self.open.contains(&order)) {
+            self.following.insert(offset);
+        }
+        Some(())
+    }
+
+    /// Plans the first message of a key that is ready, or the next one of a key that the plan has.
+    fn take(&mut self, offset: u64, lane: &Lane) -> Option<()> {
+        let (order, again) = self.window.waiting_at(offset)?;
+        let is_blocked = match self.following.remove(&offset) {
+            true => !self.open.remove(&order),
+            false => lane.has_order(self.queue.get(), order) && !defects::is_active(Defect::TwoHolders),
+        };
+        if is_blocked {
+            return Some(());
+        }
+        self.request.memory.count_examined(1);
+        match self.locate(offset, again)? {
+            None => {}
+            Some(entry) if self.is_unwanted(offset, &entry) => self.window.reject(offset),
+            Some(entry) if self.is_for_others(offset, &entry) => {
+                self.is_left |= self.request.others.left.add(self.queue.get(), offset);
+                self.window.park(offset);
+                return Some(());
             }
-            if !state.blocked.contains(&order) || defects::is_active(Defect::TwoHolders) {
-                plan.messages.push(PlannedInOrder { queue, offset, entry, order, again });
+            Some(_) if self.window.served.holds(offset, order) => {
+                self.window.park(offset);
+                return Some(());
+            }
+            Some(entry) => {
+                let (queue, offset) = (self.queue, QueueOffset(offset));
+                self.plan.messages.push(PlannedInOrder { queue, offset, entry, order, again });
             }
         }
-        is_left
+        self.open.insert(order);
+        self.following.extend(self.window.waiting_from(order, offset + 1));
+        Some(())
+    }
+
+    /// `Some(None)` if the message was removed; the plan then skips its offset.
+    fn locate(&mut self, offset: u64, again: bool) -> Option<Option<IndexEntry>> {
+        let (topic, queue, at) = (self.request.topic, self.queue, QueueOffset(offset));
+        let entry = match again {
+            true => self.state.locate_delivery(self.request.consumer_group, topic, queue, at),
+            false => self.state.locate(topic, queue, at),
+        };
+        if entry.is_none() {
+            let finish = || LeasePart { finish: vec![at], ..empty_part(queue, 0, 0) };
+            let gap = if again { finish() } else { empty_part(queue, offset, offset + 1) };
+            self.plan.gaps.push(self.state.is_removed(topic, queue, at).then_some(gap)?);
+        }
+        Some(entry)
+    }
+
+    fn is_for_others(&self, offset: u64, entry: &IndexEntry) -> bool {
+        let others = &self.request.others;
+        !others.is_nothing()
+            && (others.left.contains(self.queue.get(), offset)
+                || (!self.request.filter.may_match_entry(entry) && others.may_match(entry.tag_code)))
+    }
+
+    fn is_unwanted(&self, offset: u64, entry: &IndexEntry) -> bool {
+        !self.request.filter.may_match_entry(entry) && !self.is_for_others(offset, entry)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
@@ -12,8 +12,8 @@ use crate::delivery::ends::QueueOfGroup;
 use crate::kernel::state::State;
 use crate::names::{ConsumerGroupId, OrderKey, TopicId};
 
-/// The claim of one plan on its messages. Dropping it releases them and, unless they were all granted, wakes the
-/// receives that wait for them.
+/// The claim of one plan on its messages. Dropping it releases them, and wakes the waiting receives unless all were
+/// granted and no other plan came back empty meanwhile.
 pub(super) struct Reservation {
     pub(super) state: Arc<dyn PlanHost>,
     pub(super) consumer_group: ConsumerGroupId,
@@ -62,8 +62,9 @@ impl Drop for Reservation {
             self.reserved = Reserved::default();
         }
         // This also removes a lane that has become empty.
-        self.state.reservations().release(self.consumer_group, self.topic, &self.reserved);
-        if self.phase == Phase::Held {
+        let was_contended =
+            self.state.reservations().release(self.consumer_group, self.topic, &self.reserved);
+        if self.phase == Phase::Held || was_contended {
             self.wake_waiters();
         }
     }
@@ -87,6 +88,8 @@ pub(crate) struct Lane {
     /// (queue, from) → to; disjoint.
     unseen: BTreeMap<(u32, u64), u64>,
     orders: BTreeSet<(u32, OrderKey)>,
+    /// A plan found nothing, perhaps because of these reservations.
+    is_contended: bool,
 }
 
 type Lanes = BTreeMap<(ConsumerGroupId, TopicId), Arc<Mutex<Lane>>>;
@@ -96,6 +99,8 @@ pub(crate) struct Reservations {
     lanes: Mutex<Lanes>,
     rotation: AtomicU32,
     priority_turns: AtomicU32,
+    /// Of all [windows](super::window).
+    pub(super) window_slots: Arc<AtomicUsize>,
 }
 
 impl Reservations {
@@ -116,14 +121,16 @@ impl Reservations {
         Arc::clone(self.lanes.lock().entry((group, topic)).or_default())
     }
 
-    fn release(&self, group: ConsumerGroupId, topic: TopicId, reserved: &Reserved) {
+    /// Returns whether a plan may have missed what is released.
+    fn release(&self, group: ConsumerGroupId, topic: TopicId, reserved: &Reserved) -> bool {
         let lane = self.lane(group, topic);
-        lane.lock().release(reserved);
+        let was_contended = lane.lock().release(reserved);
         let mut lanes = self.lanes.lock();
         // Two references are the map's and ours: nobody else is about to plan in this lane.
         if Arc::strong_count(&lane) == 2 && lane.lock().is_empty() {
             lanes.remove(&(group, topic));
         }
+        was_contended
     }
 }
 
@@ -137,10 +144,12 @@ impl Lane {
         free_parts(&self.unseen, queue, from, to, part);
     }
 
-    /// The order keys of a queue that plans hold.
-    pub(super) fn orders_of(&self, queue: u32) -> impl Iterator<Item = OrderKey> {
-        let of_queue = self.orders.range((queue, OrderKey(0))..=(queue, OrderKey(u64::MAX)));
-        of_queue.map(|(_, order)| *order)
+    pub(super) fn has_order(&self, queue: u32, order: OrderKey) -> bool {
+        self.orders.contains(&(queue, order))
+    }
+
+    pub(super) fn note_empty_plan(&mut self) {
+        self.is_contended = !self.is_empty();
     }
 
     fn reserve(&mut self, reserved: &Reserved) {
@@ -152,7 +161,7 @@ impl Lane {
         }
     }
 
-    fn release(&mut self, reserved: &Reserved) {
+    fn release(&mut self, reserved: &Reserved) -> bool {
         for ended in &reserved.ended {
             self.ended.remove(ended);
         }
@@ -162,6 +171,9 @@ impl Lane {
         for &(queue, from, _) in &reserved.unseen {
             self.unseen.remove(&(queue, from));
         }
+        let is_nothing =
+            reserved.ended.is_empty() && reserved.orders.is_empty() && reserved.unseen.is_empty();
+        !is_nothing && std::mem::take(&mut self.is_contended)
     }
 
     /// Frees these redeliveries, and what of each range lies behind its new end.

@@ -39,9 +39,7 @@ impl<S: HasDelivery> State<S> {
         let mut exhausted = Vec::new();
         for (&(consumer_group, topic), subscription) in &applied.delivery().subscriptions {
             let Some(group) = applied.kernel().consumer_groups.get(&consumer_group) else { continue };
-            for &(attempt, queue, offset) in
-                subscription.attempts.range((group.settings.attempts_max, 0, 0)..)
-            {
+            for (attempt, queue, offset) in subscription.attempts.at_least(group.settings.attempts_max) {
                 if exhausted.len() >= max {
                     return exhausted;
                 }

@@ -65,8 +65,8 @@ impl<S: HasDelivery> State<S> {
     pub fn next_expiry(&self, group: ConsumerGroupId, topic: TopicId, now: UnixMillis) -> Option<UnixMillis> {
         let applied = self.applied_state();
         let subscription = applied.delivery().subscriptions.get(&(group, topic))?;
-        let after = (now.max(applied.kernel().scalars.now).saturating_add_ms(1), 0, 0);
-        subscription.ends.range(after..).next().map(|(until, _, _)| *until)
+        let after = now.max(applied.kernel().scalars.now).saturating_add_ms(1);
+        subscription.ends.at_least(after).next().map(|(until, _, _)| until)
     }
 
     /// The last delivery of the message that was neither acknowledged nor given up.
@@ -100,8 +100,8 @@ impl<S: HasDelivery> State<S> {
         if receive == AttemptHash(0) {
             return Vec::new();
         }
-        let made = subscription.receives.range((receive, 0, 0)..=(receive, u32::MAX, u64::MAX));
-        made.filter_map(|&(_, queue, offset)| {
+        let made = subscription.receives.of(receive);
+        made.filter_map(|(queue, offset)| {
             let lease = subscription.queues.get(&queue)?.leases.get(&offset)?;
             (lease.until > now).then_some(RepeatedDelivery {
                 granted: Granted {
@@ -125,8 +125,8 @@ impl<S: HasDelivery> State<S> {
         let mut renewable = Vec::new();
         let ended_after = UnixMillis(applied.kernel().scalars.now.get().saturating_sub(RENEWAL_LATE_MS_MAX));
         for (&(consumer_group, topic), subscription) in &applied.delivery().subscriptions {
-            let ends = subscription.ends.range((ended_after, 0, 0)..).take_while(|end| end.0 <= ending_by);
-            for &(until, queue, offset) in ends {
+            let ends = subscription.ends.at_least(ended_after).take_while(|end| end.0 <= ending_by);
+            for (until, queue, offset) in ends {
                 let progress = subscription.queues.get(&queue);
                 let Some(lease) = progress.and_then(|progress| progress.leases.get(&offset)) else {
                     continue;
