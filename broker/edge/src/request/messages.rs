@@ -204,7 +204,7 @@ pub struct Delivered {
     pub transaction: Option<TransactionId>,
     /// Where it came from, if it was read from a dead-letter queue.
     pub dead_letter: Option<Box<DeadLetterOrigin>>,
-    /// MD5 of the body in upper-case hex, where a node before this one has computed it.
+    /// MD5 of the body in upper-case hex, if this node or one before it has computed it.
     pub body_md5: Option<String>,
 }
 

@@ -14,6 +14,7 @@ use ledgermq_common::{QueueId, QueueOffset, ResetMark};
 use ledgermq_edge::consume::offsets::not_committed;
 use ledgermq_edge::consume::receive::Reader;
 use ledgermq_edge::policy::response_budget::Charge;
+use ledgermq_edge::request::wire::digests::add_body_digests;
 use ledgermq_edge::request::wire::protobuf::{no_new_message, ok, write_shown};
 use ledgermq_edge::request::{
     CallContext, Code, CommitSuperseded, OffsetQuery, OffsetUpdate, PullRequest, Pulled, QueueOf, Refused,
@@ -201,7 +202,8 @@ fn signed(offset: QueueOffset) -> i64 {
     i64::try_from(offset.get()).unwrap_or(i64::MAX)
 }
 
-fn items(pulled: Pulled) -> Vec<PullMessageResponse> {
+fn items(mut pulled: Pulled) -> Vec<PullMessageResponse> {
+    add_body_digests(&mut pulled.messages);
     let item = |content| PullMessageResponse { content: Some(content) };
     let mut items = Vec::with_capacity(pulled.messages.len() + 2);
     items.push(item(Content::Status(if pulled.messages.is_empty() { no_new_message() } else { ok() })));

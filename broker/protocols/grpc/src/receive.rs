@@ -20,6 +20,7 @@ use ledgermq_common::message::BodyEncoding;
 use ledgermq_edge::consume::receive::Reader;
 use ledgermq_edge::policy::response_budget::Charge;
 use ledgermq_edge::request::validate::attempt_id;
+use ledgermq_edge::request::wire::digests::add_body_digests;
 use ledgermq_edge::request::wire::protobuf::{no_new_message, ok, timestamp, write_shown};
 use ledgermq_edge::request::{
     Arrival, CallContext, ClientLanguage, Delivered, ReceiveRequest, Received, Refused,
@@ -170,19 +171,18 @@ pub(crate) fn broker_of(request: &ReceiveMessageRequest) -> &str {
 
 pub(crate) fn items(
     status: Status,
-    messages: Vec<Delivered>,
+    mut messages: Vec<Delivered>,
     delivery_timestamp: UnixMillis,
     language: ClientLanguage,
 ) -> Vec<ReceiveMessageResponse> {
     let item = |content| ReceiveMessageResponse { content: Some(content) };
     let mut items = Vec::with_capacity(messages.len() + 2);
     items.push(item(Content::Status(status)));
-    for mut delivered in messages {
-        if language.reads_only_zlib() {
-            decompress_gzip(&mut delivered);
-        }
-        items.push(item(Content::Message(write_shown(delivered))));
+    if language.reads_only_zlib() {
+        messages.iter_mut().for_each(decompress_gzip);
     }
+    add_body_digests(&mut messages);
+    items.extend(messages.into_iter().map(|delivered| item(Content::Message(write_shown(delivered)))));
     items.push(item(Content::DeliveryTimestamp(timestamp(delivery_timestamp))));
     items
 }

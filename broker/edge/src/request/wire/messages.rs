@@ -286,7 +286,8 @@ pub(super) fn read_recall(request: &RecallMessageRequest) -> Result<Recall, Refu
 }
 
 /// What is delivered, and whether there is anything.
-pub(super) fn write_delivered(delivered: Vec<Delivered>) -> (Status, Vec<rmq::Message>) {
+pub(super) fn write_delivered(mut delivered: Vec<Delivered>) -> (Status, Vec<rmq::Message>) {
+    super::digests::add_body_digests(&mut delivered);
     let status = if delivered.is_empty() { protobuf::no_new_message() } else { ok() };
     (status, delivered.into_iter().map(protobuf::write_delivered).collect())
 }

@@ -1,6 +1,7 @@
 //! Between the types of [`crate::request`] and their wire form.
 
 mod consumers;
+pub mod digests;
 pub mod found;
 pub mod frame;
 mod messages;

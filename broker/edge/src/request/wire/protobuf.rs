@@ -23,8 +23,8 @@ use ledgermq_common::transaction_id::TransactionId;
 use ledgermq_common::{QueueId, QueueOffset, ReceiptHandle, TopicName};
 use ledgermq_proto::peer as pb;
 use ledgermq_proto::peer::offset_option::{OffsetType, Policy};
-use md5::{Digest as _, Md5};
 
+use super::digests::md5_upper_hex;
 use crate::request::{DeadLetterOrigin, Delivered, DeliveryLease, LiteAction, LiteStart, Stored, StoredAs};
 
 /// RocketMQ's property with a delay level instead of a delivery time.
@@ -407,17 +407,6 @@ pub fn lite_start(option: Option<pb::OffsetOption>) -> LiteStart {
         Some(OffsetType::TailN(messages)) => LiteStart::Tail(number(messages)),
         Some(OffsetType::Timestamp(at_ms)) => LiteStart::At(UnixMillis(number(at_ms))),
     }
-}
-
-fn md5_upper_hex(body: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    let digest = Md5::digest(body);
-    let mut text = String::with_capacity(digest.len() * 2);
-    for byte in digest {
-        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        text.push(char::from(DIGITS[usize::from(byte & 15)]));
-    }
-    text
 }
 
 #[cfg(test)]
