@@ -1,12 +1,13 @@
 //! Data and processes of the releases 2d514bf, bee1e8e, 73eac03, 13f8ec9 and df06a8f in the hands of this one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use ledgermq_client::Client;
+use futures_util::future::join_all;
 use ledgermq_client::proto::admin::NodeStatusRequest;
+use ledgermq_client::{Batch, Client, Message};
 use ledgermq_cluster::Member;
 use ledgermq_common::FeatureLevel;
 use ledgermq_jepsen_tests::bed::{Bed, binary};
@@ -241,6 +242,129 @@ async fn replicas_of_both_releases_reach_the_same_state_at_level_4() -> Result<(
         ensure!(Instant::now() < deadline, "the replicas differ: {states:?}");
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Every kind of send, each with ids of its own. A retry repeats it with the same `first`.
+async fn send_each_kind(client: &Client, id: impl Fn(u32) -> String, first: u32) -> Result<u64> {
+    // Four ids in a row have one run.
+    let message = |number: u32| Message::new("runs", "body").id(id((first + number) * 64));
+    let producer = client.producer();
+    for number in 0..16 {
+        producer.send(message(number)).await?;
+    }
+    let joined = (16..80).map(|number| producer.send(message(number)));
+    join_all(joined).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    for number in (80..336).step_by(32) {
+        producer.send_many((number..number + 20).map(message).collect()).await?;
+        producer.send_many((number + 20..number + 26).map(message).collect()).await?;
+        producer
+            .send_batch((number + 26..number + 32).map(message).fold(Batch::new(), Batch::message))
+            .await?;
+    }
+    producer.close().await;
+    Ok(336)
+}
+
+/// The old nameserver chooses the broker group by the whole id at every level.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_stored_once_when_ids_begin_to_follow_their_runs() -> Result<()> {
+    let old = released::binary(released::FIFTH)?;
+    let mut bed = Bed::stable(|plan| (plan.binary, plan.groups) = (old, 3)).await?;
+    bed.admin(&["topic", "create", "runs"])?;
+    for member in NODES {
+        bed.cluster.set_binary(member, binary()?);
+        bed.restart(member).await?;
+    }
+    let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
+    let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
+    let second = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() - 1_609_459_200;
+    // Of RocketMQ 5 with a clock that is right and one that is a day ahead, and of RocketMQ 4.
+    let prefixes = [second, second + 86_400].map(|second| format!("010242AC11000204D2{second:08X}"));
+    let prefixes = [&prefixes[0], &prefixes[1], "AC11000204D218B4AAC20000"];
+    let send = async |client: &Client, round: u32| -> Result<u64> {
+        let mut sent = 0;
+        for prefix in prefixes {
+            sent += send_each_kind(client, |counter| format!("{prefix}{counter:08X}"), round * 1_024).await?;
+        }
+        Ok(sent)
+    };
+    let mut sent = send(&old_edge, 0).await? + send(&new_edge, 1).await?;
+    bed.admin(&["cluster", "upgrade"])?;
+    ensure!(levels(&bed)? == [5, 5, 5]);
+    sent += send(&old_edge, 2).await? + send(&new_edge, 3).await?;
+    ensure!(stored_by_group(&bed)?.iter().sum::<u64>() == sent);
+    for (name, client) in [("new", &new_edge), ("old", &old_edge), ("new", &new_edge)] {
+        for round in 0..4 {
+            send(client, round).await?;
+            let stored = stored_by_group(&bed)?;
+            ensure!(
+                stored.iter().sum::<u64>() == sent,
+                "round {round} at the {name} edge: {stored:?} of {sent}"
+            );
+        }
+    }
+
+    bed.cluster.set_binary(Member::Nameserver(1), binary()?);
+    for (run, name) in [(0x100_000, "old"), (0x100_001, "new")] {
+        let client = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
+        let (before, producer) = (stored_by_group(&bed)?, client.producer());
+        let message =
+            |number: u32| Message::new("runs", "body").id(format!("{}{run:06X}{number:02X}", prefixes[1]));
+        join_all((0..64).map(|number| producer.send(message(number))))
+            .await
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?;
+        let added =
+            Vec::from_iter(stored_by_group(&bed)?.into_iter().zip(before).map(|(now, before)| now - before));
+        ensure!(added.contains(&64), "a run through the {name} nameserver went to {added:?}");
+        bed.restart(Member::Nameserver(1)).await?;
+    }
+    bed.passed().await
+}
+
+/// The old nameserver asks only the group of the whole id, which has delegated the first attempt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_stored_once_when_its_topic_spreads_to_a_group_that_delegates_no_ids() -> Result<()> {
+    let old = released::binary(released::FIFTH)?;
+    let mut bed = Bed::stable(|plan| (plan.binary, plan.groups) = (old, 3)).await?;
+    for member in NODES {
+        bed.cluster.set_binary(member, binary()?);
+        bed.restart(member).await?;
+    }
+    let raised = [bed.cluster.group_and_term(1).await?.0, bed.cluster.group_and_term(2).await?.0];
+    bed.admin(&["topic", "create", "runs", "--group", &raised[0], "--group", &raised[1]])?;
+    for group in &raised {
+        bed.admin(&["cluster", "upgrade", group])?;
+    }
+    let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
+    let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
+    let id = |counter: u32| format!("AC11000204D218B4AAC20000{counter:08X}");
+    let mut sent = send_each_kind(&new_edge, id, 0).await?;
+
+    bed.admin(&["topic", "spread", "runs"])?;
+    ensure!(levels(&bed)? == [5, 5, 4]);
+    let (producer, deadline) = (old_edge.producer(), Instant::now() + WITHIN);
+    while stored_by_group(&bed)?.get(2).is_none_or(|stored| *stored == 0) {
+        ensure!(Instant::now() < deadline, "the third group gets no sends");
+        producer.send(Message::new("runs", "body").id(format!("new-{sent}"))).await?;
+        sent += 1;
+    }
+    for client in [&old_edge, &new_edge] {
+        send_each_kind(client, id, 0).await?;
+        let stored = stored_by_group(&bed)?;
+        ensure!(stored.iter().sum::<u64>() == sent, "{stored:?} of {sent}");
+    }
+    bed.passed().await
+}
+
+/// The messages of the topic `runs` in each broker group.
+fn stored_by_group(bed: &Bed) -> Result<Vec<u64>> {
+    let (topic, mut stored) = (bed.admin(&["topic", "show", "runs"])?, BTreeMap::<_, u64>::new());
+    for queue in topic["queues"].as_array().with_context(|| format!("no queues in {topic}"))? {
+        let end = queue["max_offset"].as_u64().with_context(|| format!("no end in {queue}"))?;
+        *stored.entry(queue["group"].to_string()).or_default() += end;
+    }
+    Ok(stored.into_values().collect())
 }
 
 /// The cluster has two broker groups and a nameserver.

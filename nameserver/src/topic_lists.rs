@@ -33,6 +33,7 @@ struct List {
     position: Option<pb::ListPosition>,
     revoked_perm: u8,
     reopened_ms: u64,
+    runs_since_ms: Option<u64>,
     has_overflowed: bool,
 }
 
@@ -45,6 +46,7 @@ pub(crate) struct Change {
     deleted: Vec<String>,
     revoked_perm: u32,
     reopened_ms: u64,
+    runs_since_ms: Option<u64>,
 }
 
 impl Change {
@@ -63,13 +65,23 @@ impl Change {
             (None, Some(update)) => update,
             (None, None) => return Ok(None),
         };
-        let pb::TopicUpdate { from, to, page, changed, deleted, revoked_perm, reopened_ms } = update;
+        let pb::TopicUpdate { from, to, page, changed, deleted, revoked_perm, reopened_ms, runs_since_ms } =
+            update;
         if let Some(name) = to.as_ref().and_then(|to| to.listed_through.as_deref()) {
             TopicName::parse(name)?;
         }
         count("update.deleted", deleted.len(), TOPICS_PER_REQUEST_MAX)?;
         let page = page.map(|page| read_topics(page.topics)).transpose()?;
-        Ok(Some(Self { from, to, page, changed: read_topics(changed)?, deleted, revoked_perm, reopened_ms }))
+        Ok(Some(Self {
+            from,
+            to,
+            page,
+            changed: read_topics(changed)?,
+            deleted,
+            revoked_perm,
+            reopened_ms,
+            runs_since_ms,
+        }))
     }
 }
 
@@ -80,6 +92,7 @@ impl TopicLists {
             Some(known) => TopicKnowledge::Known(TopicDescription {
                 revoked_perm: list.revoked_perm,
                 reopened: known.reopened.max(UnixMillis(list.reopened_ms)),
+                runs_since: list.runs_since_ms.map(UnixMillis),
                 ..known.clone()
             }),
             None if list.has_overflowed || listed_through(&list.position).is_some() => {
@@ -99,7 +112,7 @@ impl TopicLists {
 
     /// Returns whether a route may have changed, or `None` if the change does not continue the list.
     pub(crate) fn apply(&mut self, group: &GroupName, change: Change) -> Option<bool> {
-        let Change { from, to, page, changed, deleted, revoked_perm, reopened_ms } = change;
+        let Change { from, to, page, changed, deleted, revoked_perm, reopened_ms, runs_since_ms } = change;
         if from.is_some() && from != self.position(group) {
             return None;
         }
@@ -119,7 +132,8 @@ impl TopicLists {
         }
         deleted.iter().for_each(|name| self.remove(&mut list, name));
         changed.into_values().for_each(|topic| self.insert(&mut list, topic));
-        self.groups.insert(group.clone(), List { position: to, revoked_perm, reopened_ms, ..list });
+        self.groups
+            .insert(group.clone(), List { position: to, revoked_perm, reopened_ms, runs_since_ms, ..list });
         Some(is_changed)
     }
 
@@ -172,6 +186,7 @@ fn read_topics(topics: Vec<pb::TopicRoute>) -> Result<BTreeMap<TopicName, TopicD
             config: ledgermq_edge::request::wire::topic_config::read(topic.config),
             revoked_perm: 0,
             reopened: UnixMillis(topic.reopened_ms),
+            runs_since: None,
             stamp: topic.stamp.map(stamp::read),
         };
         Ok((name, description))

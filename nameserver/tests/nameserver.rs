@@ -88,6 +88,10 @@ impl TopicRoutes for Routes {
             .map(|(_, topic)| topic.clone())
     }
 
+    fn runs_since_ms(&self) -> Option<u64> {
+        None
+    }
+
     fn reopened_ms(&self) -> u64 {
         0
     }

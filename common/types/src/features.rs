@@ -41,6 +41,9 @@ pub const REOPENING_TIMES: FeatureLevel = FeatureLevel::new(4);
 /// A broker group records the sends that another one has taken over (`broker/state/src/routing/handovers.rs`).
 pub const SEND_HANDOVERS: FeatureLevel = FeatureLevel::new(4);
 
+/// Ids that a producer generated in a row go to one broker group (`broker/edge/src/metadata/runs.rs`).
+pub const ID_RUNS: FeatureLevel = FeatureLevel::new(5);
+
 /// The consumer groups of a topic get an offset in each queue that is added (`broker/state/src/delivery/offsets.rs`).
 pub const OFFSETS_IN_NEW_QUEUES: FeatureLevel = FeatureLevel::new(4);
 

@@ -88,8 +88,11 @@ pub async fn work(bed: &Bed) -> Result<Vec<String>> {
     let halves = client.transactional_producer(["halves"], |_: &ReceivedHalf| Outcome::Unknown);
     let later = UnixMillis(SystemClock.now().get() + 3_600_000);
     for number in 0..20 {
-        let message =
-            |topic| Message::new(topic, format!("body {number}")).tag("tag").key("key").property("a", "b");
+        // Generated ids would all go to one broker group.
+        let id = format!("order-{}", rand::random::<u64>());
+        let message = |topic| {
+            Message::new(topic, format!("body {number}")).id(&id).tag("tag").key("key").property("a", "b")
+        };
         producer.send(message("orders")).await?;
         handles.push(producer.send(message("later").deliver_at(later)).await?.recall_handle);
         let half = halves.send(message("halves").check_after(Duration::from_secs(3_600))).await?;

@@ -49,7 +49,9 @@ pub async fn send(bed: &mut Bed, round: &str) -> Result<BTreeSet<String>> {
     let producer = connect(&bed.cluster.broker_access_points()).await?.producer();
     let bodies: BTreeSet<String> = (0..20).map(|number| format!("<{round} {number}>")).collect();
     for body in &bodies {
-        producer.send(Message::new("orders", body.clone()).tag("tag").key("key").property("a", "b")).await?;
+        // Generated ids would all go to one broker group.
+        let message = Message::new("orders", body.clone()).id(format!("order-{}", rand::random::<u64>()));
+        producer.send(message.tag("tag").key("key").property("a", "b")).await?;
     }
     eventually(async || {
         for group in bed.cluster.status().await?.groups {

@@ -10,6 +10,7 @@ pub mod directory;
 mod quotas;
 pub mod registry_client;
 pub mod route_updates;
+pub(crate) mod runs;
 pub mod send_targets;
 mod subscribers;
 mod topic_list;

@@ -45,6 +45,9 @@ pub trait TopicRoutes: Debug + Send + Sync {
 
     /// When the broker group last got its write permission back; 0 if never.
     fn reopened_ms(&self) -> u64;
+
+    /// See [`TopicDescription::runs_since`].
+    fn runs_since_ms(&self) -> Option<u64>;
 }
 
 /// Returns the update for a list at `position`, and whether the list is current after it.
@@ -72,6 +75,7 @@ pub(crate) fn next(
         page,
         revoked_perm: routes.revoked_perm().into(),
         reopened_ms: routes.reopened_ms(),
+        runs_since_ms: routes.runs_since_ms(),
         ..TopicUpdate::default()
     };
     for name in names {

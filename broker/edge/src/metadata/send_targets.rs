@@ -15,20 +15,26 @@
 //! A group whose route offers no write queue is only asked whether the message is a duplicate. It is chosen if all
 //! groups are closed, and its leader then gives the error. After it has reopened, the group that stood in for it is
 //! asked first, as long as first tries are remembered.
+//!
+//! Where one of these groups delegates the id to its [run](super::runs), the groups that the same rules find in the
+//! order of the run take its place.
 
-use ledgermq_common::GroupName;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::MESSAGE_ID_WINDOW_MS;
 use ledgermq_common::message::MessageType;
+use ledgermq_common::{GroupName, QueueId};
 
+use super::runs::Run;
+use super::topics::order_for;
 use crate::request::TopicDescription;
+use crate::request::topology::ClusterView;
 
 /// How long an attempt may be on its way after it was routed.
 const IN_FLIGHT_MS: u64 = 60_000;
 /// Longer than an edge believes that a group lacks a topic.
 const KNOWN_AFTER_MS: u64 = 5_000;
-/// Longer than an edge believes that a group is still closed.
-const REOPENING_KNOWN_AFTER_MS: u64 = 60_000;
+/// Longer than an edge believes that a group is still closed, or at its former feature level.
+pub(super) const STALE_MS: u64 = 60_000;
 
 /// What the last change of a topic in one broker group means for retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,11 +49,15 @@ pub(crate) enum Routing {
 impl Routing {
     pub(crate) fn of(topic: &TopicDescription, now: UnixMillis) -> Self {
         let joined = has_joined(topic).then(|| joined_at(topic, now).get().saturating_add(KNOWN_AFTER_MS));
-        let reopened =
-            (topic.reopened.get() > 0).then(|| topic.reopened.get().saturating_add(REOPENING_KNOWN_AFTER_MS));
-        match joined.max(reopened).map(|known| now.get().saturating_sub(known)) {
-            Some(ms) if ms <= IN_FLIGHT_MS => Self::Changing,
-            Some(ms) if ms <= MESSAGE_ID_WINDOW_MS => Self::Changed,
+        let reopened = (topic.reopened.get() > 0).then(|| topic.reopened.get().saturating_add(STALE_MS));
+        joined.max(reopened).map_or(Self::Settled, |known| Self::after(known, now))
+    }
+
+    /// After a change that every edge knows from `known_ms` on.
+    pub(super) fn after(known_ms: u64, now: UnixMillis) -> Self {
+        match now.get().saturating_sub(known_ms) {
+            ms if ms <= IN_FLIGHT_MS => Self::Changing,
+            ms if ms <= MESSAGE_ID_WINDOW_MS => Self::Changed,
             _ => Self::Settled,
         }
     }
@@ -71,9 +81,73 @@ pub(crate) struct Carriers {
     pub(crate) chosen: GroupName,
     /// A topic is compacted, so [keys](crate::produce::keys) decide instead.
     pub(crate) is_keyed: bool,
+    /// `Some` if a group has delegated the id to its run: whether that group may still have an attempt.
+    pub(crate) by_run: Option<Routing>,
 }
 
-/// Finds them among the groups that have the topics, which it is shown in the order of the message id.
+/// Finds them. It names the groups that matter, and is shown the topics of those that have them.
+pub(crate) struct Search<'a> {
+    cluster: &'a ClusterView,
+    now: UnixMillis,
+    order: std::vec::IntoIter<GroupName>,
+    choice: Choice,
+    /// Until the search by the run begins.
+    run: Option<Run>,
+    delegating: Vec<(GroupName, Routing)>,
+    /// Once it has begun.
+    by_id: Option<Carriers>,
+}
+
+impl<'a> Search<'a> {
+    /// For a send whose first message has this id and queue.
+    pub(crate) fn new(cluster: &'a ClusterView, id: &str, queue: Option<QueueId>, now: UnixMillis) -> Self {
+        let run = if queue.is_none() && cluster.groups.len() > 1 { Run::of(id) } else { None };
+        Self { run, ..Self::among(cluster, order_for(id, cluster.groups.keys()), now) }
+    }
+
+    /// Only these groups, in this order.
+    pub(crate) fn among(cluster: &'a ClusterView, order: Vec<GroupName>, now: UnixMillis) -> Self {
+        let (order, choice) = (order.into_iter(), Choice::default());
+        Self { cluster, now, order, choice, run: None, delegating: Vec::new(), by_id: None }
+    }
+
+    pub(crate) fn next_group(&mut self) -> Option<GroupName> {
+        self.order.next().or_else(|| {
+            let run = self.run.take().filter(|_| !self.delegating.is_empty() && !self.choice.is_keyed)?;
+            self.by_id = std::mem::take(&mut self.choice).made();
+            self.order = order_for(run.key(), self.cluster.groups.keys()).into_iter();
+            self.order.next()
+        })
+    }
+
+    pub(crate) fn consider(&mut self, group: &GroupName, topics: &[TopicDescription]) {
+        let delegation = self.run.and_then(|run| run.delegation(topics.first()?.runs_since, self.now));
+        self.delegating.extend(delegation.map(|routing| (group.clone(), routing)));
+        if self.choice.consider(group, topics, self.now) {
+            self.order = Default::default();
+        }
+    }
+
+    /// `None` if it was shown no group.
+    pub(crate) fn made(self) -> Option<Carriers> {
+        let last = self.choice.made()?;
+        let Some(by_id) = self.by_id else { return Some(last) };
+        let delegation = |group: &GroupName| self.delegating.iter().find(|of| of.0 == *group).map(|of| of.1);
+        let chosen = if delegation(&by_id.chosen).is_some() { &last.chosen } else { &by_id.chosen }.clone();
+        let of_id = by_id.asked_first.into_iter().chain([by_id.chosen]);
+        let of_id = of_id.filter(|group| delegation(group) != Some(Routing::Settled));
+        let mut asked_first = Vec::new();
+        for group in of_id.chain(last.asked_first).chain([last.chosen]) {
+            if group != chosen && !asked_first.contains(&group) {
+                asked_first.push(group);
+            }
+        }
+        let by_run = self.delegating.iter().map(|(_, routing)| *routing).max();
+        Some(Carriers { asked_first, chosen, is_keyed: last.is_keyed, by_run })
+    }
+}
+
+/// The result for one order of the groups.
 #[derive(Default)]
 pub(crate) struct Choice {
     asked_first: Vec<GroupName>,
@@ -107,9 +181,9 @@ impl Choice {
     }
 
     /// `None` if it was shown no group.
-    pub(crate) fn made(mut self) -> Option<Carriers> {
+    fn made(mut self) -> Option<Carriers> {
         let chosen = self.chosen.or_else(|| self.asked_first.pop()).or_else(|| self.closed.pop())?;
         self.asked_first.append(&mut self.closed);
-        Some(Carriers { asked_first: self.asked_first, chosen, is_keyed: self.is_keyed })
+        Some(Carriers { asked_first: self.asked_first, chosen, is_keyed: self.is_keyed, by_run: None })
     }
 }

@@ -31,7 +31,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Metadata;
 use super::directory::{POLL, topic_subject};
-use crate::metadata::send_targets::{Carriers, Choice};
+use crate::metadata::send_targets::{Carriers, Search};
 use crate::request::topology::{ClusterView, TopicKnowledge};
 use crate::request::{
     CallContext, Code, Condition, DescribeTopic, GroupRequest, GroupResponse, Refused, TopicDescription,
@@ -165,6 +165,7 @@ impl Metadata {
                 config: Default::default(),
                 revoked_perm: 0,
                 reopened: Default::default(),
+                runs_since: None,
                 stamp: None,
             },
         });
@@ -235,7 +236,7 @@ impl Metadata {
     }
 
     /// The group that takes a message with this id: of those that carry the topic, the first in an order
-    /// that the id alone decides. A repeat, through whichever node, meets the message-id window that
+    /// that the id or its run decides. A repeat, through whichever node, meets the message-id window that
     /// remembers its first try; and a group without a leader keeps nobody from the groups before it.
     ///
     /// With the type of the topic. For a group that got the topic later, see [`crate::metadata::send_targets`].
@@ -244,27 +245,35 @@ impl Metadata {
         context: &CallContext,
         topic: &TopicName,
         message_id: &str,
+        queue: Option<QueueId>,
     ) -> Result<(Carriers, MessageType), Refused> {
         let cluster = self.router.caller().cluster(answer_by(context)).await?;
-        let order = order_for(message_id, cluster.groups.keys());
-        let (mut choice, mut message_type) = (Choice::default(), None);
-        for group in &order {
-            if let Some(description) = self.described_by(context, group, topic).await? {
-                message_type = Some(description.message_type);
-                if choice.consider(group, &[description], self.router.now()) {
-                    break;
+        let mut made: Vec<HostedTopic> = Vec::new();
+        loop {
+            let (mut search, mut message_type) =
+                (Search::new(&cluster, message_id, queue, self.router.now()), None);
+            while let Some(group) = search.next_group() {
+                let description = match made.iter().find(|made| made.group == group) {
+                    Some(made) => Some(made.description.clone()),
+                    None if made.is_empty() => self.described_by(context, &group, topic).await?,
+                    None => None,
+                };
+                if let Some(description) = description {
+                    message_type = Some(description.message_type);
+                    search.consider(&group, &[description]);
                 }
             }
+            if let Some(found) = search.made().zip(message_type) {
+                return Ok(found);
+            }
+            if made.is_empty() {
+                let order = order_for(message_id, cluster.groups.keys());
+                made = Box::pin(self.create_everywhere(context, &order, topic, None)).await?;
+            }
+            if !made.iter().any(|made| cluster.groups.contains_key(&made.group)) {
+                return Err(topic_not_found(topic.as_str()));
+            }
         }
-        if let Some(found) = choice.made().zip(message_type) {
-            return Ok(found);
-        }
-        let made = Box::pin(self.create_everywhere(context, &order, topic, None)).await?;
-        let first = made.into_iter().next().ok_or_else(|| topic_not_found(topic.as_str()))?;
-        Ok((
-            Carriers { asked_first: Vec::new(), chosen: first.group, is_keyed: false },
-            first.description.message_type,
-        ))
     }
 
     /// Returns the topic as this node knows it in `group`. The leader is asked only if nothing about the group is
@@ -517,15 +526,18 @@ impl Metadata {
 }
 
 /// Rendezvous hashing: with one group more or less, the ids of the others stay where they are.
-pub(crate) fn order_for<'a>(message_id: &str, groups: impl Iterator<Item = &'a GroupName>) -> Vec<GroupName> {
-    let mut weighed: Vec<_> = groups
-        .map(|group| {
-            let seed = xxh3_64(group.as_str().as_bytes());
-            (xxh3_64_with_seed(message_id.as_bytes(), seed), group)
-        })
-        .collect();
+pub(crate) fn order_for<'a>(
+    key: impl AsRef<[u8]>,
+    groups: impl Iterator<Item = &'a GroupName>,
+) -> Vec<GroupName> {
+    let mut weighed: Vec<_> = groups.map(|group| weight(key.as_ref(), group)).collect();
     weighed.sort_unstable();
     weighed.into_iter().rev().map(|(_, group)| group.clone()).collect()
+}
+
+/// The group with the greatest is the first in [`order_for`].
+pub(crate) fn weight<'a>(key: &[u8], group: &'a GroupName) -> (u64, &'a GroupName) {
+    (xxh3_64_with_seed(key, xxh3_64(group.as_str().as_bytes())), group)
 }
 
 /// Over the queues of all groups in the order of the groups' names. A topic of type LITE never grows.

@@ -7,7 +7,7 @@
 //! | names a broker group | that one; refused if it does not have all topics |
 //! | has messages with a message group | where the queues of the message groups are; refused if that is more than one |
 //! | has messages of a compacted topic | where the queues of their [keys](crate::produce::keys) are; likewise |
-//! | else | of the broker groups that have all topics, the first in the order of the first message id |
+//! | else | of the broker groups that have all topics, the first in the order of the first message id or of its run |
 //!
 //! So a repeat meets the message-id window of its first try, as a repeated send does
 //! (`Metadata::carrier`). A topic with order that has grown since may place the batch elsewhere, or tear it
@@ -31,14 +31,15 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Producer;
-use crate::metadata::send_targets::{Carriers, Choice};
-use crate::metadata::topics::{HostedTopic, order_for, placed_by};
+use crate::metadata::send_targets::{Carriers, Search};
+use crate::metadata::topics::{HostedTopic, placed_by};
 use crate::policy::admission::Admitted;
 use crate::produce::order::{self, MOVED_PAUSE, Place};
+use crate::request::topology::ClusterView;
 use crate::request::validate::{self, Invalid};
 use crate::request::{
-    BatchTopic, CallContext, CallFailed, Code, GroupRequest, GroupResponse, Purpose, Refused, StoreBatch,
-    Stored, TopicDescription, answer_by,
+    BatchTopic, CallContext, CallFailed, Code, GroupRequest, GroupResponse, Purpose, Question, Refused,
+    StoreBatch, Stored, TopicDescription, answer_by,
 };
 
 struct Batch {
@@ -104,6 +105,7 @@ impl Producer {
                 }
             }
             let target = batch.target(&placed)?;
+            let has_target = target.is_some();
             let carriers = self.group_with_all(context, &batch, target.clone()).await?;
             let (chosen, is_keyed) = (carriers.chosen.clone(), carriers.is_keyed);
             if is_keyed && !std::mem::replace(&mut has_keys_placed, true) {
@@ -119,14 +121,15 @@ impl Producer {
             for (group, question) in
                 Box::pin(self.questions(context, &batch.topics, &carriers, was_moved)).await?
             {
-                let mut attempt = batch.attempt(&group, &[]);
-                attempt.topics.iter_mut().for_each(|topic| topic.purpose = Purpose::Ask(question));
-                attempts.push(attempt);
+                attempts.push(batch.question(&group, question));
             }
             Box::pin(self.announce_batch(context, &chosen, &batch.messages, true)).await;
             attempts.push(batch.attempt(&chosen, &placed));
             for attempt in attempts {
-                let context = &placed_by(context, &attempt.group, ordered.values().flatten());
+                let context = &CallContext {
+                    knows_runs: has_target || carriers.by_run.is_some(),
+                    ..placed_by(context, &attempt.group, ordered.values().flatten())
+                };
                 if let Some(stored) = self.ask_batch(context, admitted, &mut batch, &attempt).await? {
                     admitted.stored();
                     return Ok(StoredBatch { group: attempt.group, messages: batch.messages, stored });
@@ -146,6 +149,37 @@ impl Producer {
                 *hosted = self.metadata.ask_every(context, topic, hosted).await?;
             }
         }
+    }
+
+    /// Called before `group` stores or looks for a batch whose edge did not know runs. Returns the results of an attempt that
+    /// another group has.
+    pub(super) async fn take_over_from_run(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+        request: &StoreBatch,
+    ) -> Result<Option<Vec<Stored>>, Refused> {
+        let topics = request.topics.iter().map(|topic| topic.name.clone()).collect();
+        let mut batch = Batch { messages: Arc::clone(&request.messages), topics, wanted: None };
+        let cluster = self.router.cluster(context).await?;
+        let carriers = self.first_with_all(context, &cluster, &batch, None).await?;
+        let Some(carriers) = carriers.filter(|carriers| carriers.by_run.is_some()) else { return Ok(None) };
+        let admitted = self.admit_send()?;
+        let asked = match request.topics.first().map(|topic| topic.purpose) {
+            Some(Purpose::Ask(question)) => Some(question),
+            _ => None,
+        };
+        let question = asked.unwrap_or(Question::HandOver);
+        for (other, question) in self.questions_beside(context, group, &carriers, question).await? {
+            let attempt = batch.question(&other, question);
+            if let Some(stored) = self.ask_batch(context, &admitted, &mut batch, &attempt).await? {
+                return Ok(Some(stored));
+            }
+        }
+        if asked.is_none() {
+            self.announce_batch(context, group, &batch.messages, true).await;
+        }
+        Ok(None)
     }
 
     async fn wanted_group(&self, context: &CallContext, name: &str) -> Result<Option<GroupName>, Refused> {
@@ -182,11 +216,7 @@ impl Producer {
     ) -> Result<Carriers, Refused> {
         let cluster = self.router.cluster(context).await?;
         let all: Vec<GroupName> = cluster.groups.keys().cloned().collect();
-        let order = match &target {
-            Some(group) => vec![group.clone()],
-            None => order_for(batch.messages.first().map_or("", |message| &message.id), all.iter()),
-        };
-        if let Some(group) = self.first_with_all(context, batch, &order).await? {
+        if let Some(group) = self.first_with_all(context, &cluster, batch, target.as_ref()).await? {
             return Ok(group);
         }
         let mut is_made = false;
@@ -196,7 +226,8 @@ impl Producer {
                 is_made = true;
             }
         }
-        if is_made && let Some(group) = self.first_with_all(context, batch, &order).await? {
+        if is_made && let Some(group) = self.first_with_all(context, &cluster, batch, target.as_ref()).await?
+        {
             return Ok(group);
         }
         let mut places = Vec::new();
@@ -217,21 +248,24 @@ impl Producer {
     async fn first_with_all(
         &self,
         context: &CallContext,
+        cluster: &ClusterView,
         batch: &Batch,
-        order: &[GroupName],
+        target: Option<&GroupName>,
     ) -> Result<Option<Carriers>, Refused> {
-        let mut choice = Choice::default();
-        for group in order {
-            if let Some(descriptions) = self.all_in(context, group, &batch.topics).await? {
+        let (id, now) = (batch.messages.first().map_or("", |message| &message.id), self.router.now());
+        let mut search = match target {
+            Some(group) => Search::among(cluster, vec![group.clone()], now),
+            None => Search::new(cluster, id, None, now),
+        };
+        while let Some(group) = search.next_group() {
+            if let Some(descriptions) = self.all_in(context, &group, &batch.topics).await? {
                 for (topic, description) in batch.topics.iter().zip(&descriptions) {
                     batch.check_type(topic, description.message_type)?;
                 }
-                if choice.consider(group, &descriptions, self.router.now()) {
-                    break;
-                }
+                search.consider(&group, &descriptions);
             }
         }
-        Ok(choice.made())
+        Ok(search.made())
     }
 
     /// The topics as `group` has them, if it has them all.
@@ -367,6 +401,12 @@ impl Batch {
         Ok(target)
     }
 
+    fn question(&self, group: &GroupName, question: Question) -> Attempt {
+        let mut attempt = self.attempt(group, &[]);
+        attempt.topics.iter_mut().for_each(|topic| topic.purpose = Purpose::Ask(question));
+        attempt
+    }
+
     /// The batch for one broker group.
     fn attempt(&self, group: &GroupName, placed: &[Placed]) -> Attempt {
         let mut queues = Vec::with_capacity(placed.len());
@@ -432,6 +472,7 @@ mod tests {
                 config: Default::default(),
                 revoked_perm: 0,
                 reopened: Default::default(),
+                runs_since: None,
                 stamp: None,
             },
         });

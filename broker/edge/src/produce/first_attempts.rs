@@ -59,6 +59,7 @@ impl Producer {
             return Ok(Vec::new());
         }
         let mut routing = if carriers.is_keyed { Routing::Settled } else { Routing::Changed };
+        routing = routing.max(carriers.by_run.unwrap_or(Routing::Settled));
         for group in [others.as_slice(), std::slice::from_ref(chosen)].concat() {
             for topic in topics {
                 match timeout(LOOKUP_WAIT, self.metadata.described_by(context, &group, topic)).await {
@@ -83,6 +84,23 @@ impl Producer {
         };
         for (group, question) in &mut questions {
             *question = self.known_question(group, *question);
+        }
+        Ok(questions)
+    }
+
+    /// One question for each of the carriers except `group`.
+    pub(super) async fn questions_beside(
+        &self,
+        context: &CallContext,
+        group: &GroupName,
+        carriers: &Carriers,
+        question: Question,
+    ) -> Result<Vec<Inquiry>, Refused> {
+        let mut questions = Vec::new();
+        for other in carriers.asked_first.iter().chain([&carriers.chosen]).filter(|other| *other != group) {
+            // Learns the level, without which nothing would be handed over.
+            self.router.all_know(context, other, features::SEND_HANDOVERS).await?;
+            questions.push((other.clone(), self.known_question(other, question)));
         }
         Ok(questions)
     }

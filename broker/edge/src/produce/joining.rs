@@ -5,13 +5,15 @@
 
 use std::sync::Arc;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::message::{Message, MessageType};
-use ledgermq_common::{FeatureLevel, GroupName, QueueLayout, TopicName};
+use ledgermq_common::{FeatureLevel, QueueLayout, TopicName};
 
 use super::Producer;
 use super::order::{group_of, hash_of, only_generation};
-use crate::metadata::send_targets::Choice;
-use crate::metadata::topics::{HostedTopic, order_for, placed_by};
+use crate::metadata::runs::Run;
+use crate::metadata::send_targets::{Choice, Routing};
+use crate::metadata::topics::{HostedTopic, placed_by, weight};
 use crate::policy::admission::Admitted;
 use crate::request::topology::TopicKnowledge;
 use crate::request::{CallContext, Refused, Stored};
@@ -22,20 +24,46 @@ pub struct JoinableTopic {
     parts: Vec<HostedTopic>,
     /// Of a FIFO topic: its generation and queues.
     order: Option<(u32, Arc<QueueLayout>)>,
+    /// The cluster has several broker groups.
+    has_runs: bool,
+    now: UnixMillis,
+}
+
+/// Sends with equal destinations may be joined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Destination {
+    /// Its position among the parts of the topic.
+    part: usize,
+    is_by_run: bool,
 }
 
 impl JoinableTopic {
-    /// Returns the broker group of a message, and sets the queue of a FIFO message.
-    pub fn place(&self, message: &mut Message) -> GroupName {
-        match (&self.order, self.parts.as_slice()) {
-            (Some((_, layout)), _) => {
-                let (group, queue) = layout.place(hash_of(group_of(message)));
-                message.queue = Some(queue);
-                group.clone()
-            }
-            (None, [only]) => only.group.clone(),
-            (None, parts) => order_for(&message.id, parts.iter().map(|part| &part.group)).swap_remove(0),
+    /// Returns where a message goes, and sets the queue of a FIFO message. `None` if it must go through
+    /// [`Producer::send`], because the broker group that delegates its id may have an attempt.
+    pub fn place(&self, message: &mut Message) -> Option<Destination> {
+        if let Some((_, layout)) = &self.order {
+            let (group, queue) = layout.place(hash_of(group_of(message)));
+            message.queue = Some(queue);
+            let part = self.parts.iter().position(|part| part.group == *group)?;
+            return Some(Destination { part, is_by_run: false });
         }
+        let part = self.first_for(message.id.as_bytes());
+        let run = if self.has_runs && message.queue.is_none() { Run::of(&message.id) } else { None };
+        let runs_since = self.parts[part].description.runs_since;
+        match run.and_then(|run| Some((run, run.delegation(runs_since, self.now)?))) {
+            None => Some(Destination { part, is_by_run: false }),
+            Some((run, Routing::Settled)) => {
+                Some(Destination { part: self.first_for(&run.key()), is_by_run: true })
+            }
+            Some(_) => None,
+        }
+    }
+
+    fn first_for(&self, key: &[u8]) -> usize {
+        if self.parts.len() == 1 {
+            return 0;
+        }
+        (0..self.parts.len()).max_by_key(|part| weight(key, &self.parts[*part].group)).unwrap_or(0)
     }
 }
 
@@ -52,8 +80,9 @@ impl Producer {
         topic: &TopicName,
         message_type: MessageType,
     ) -> Option<JoinableTopic> {
+        let (cluster, now) = (self.router.topology().cluster()?, self.router.now());
         let mut parts = Vec::new();
-        for group in self.router.topology().cluster()?.groups.keys() {
+        for group in cluster.groups.keys() {
             let description = match self.router.topology().topic(group, topic) {
                 TopicKnowledge::Known(description) => Some(description),
                 TopicKnowledge::Absent | TopicKnowledge::Unknown => {
@@ -63,7 +92,7 @@ impl Producer {
             let Some(description) = description else { continue };
             if description.message_type != message_type
                 || description.config.is_compacted()
-                || !Choice::default().consider(group, std::slice::from_ref(&description), self.router.now())
+                || !Choice::default().consider(group, std::slice::from_ref(&description), now)
             {
                 return None;
             }
@@ -76,24 +105,25 @@ impl Producer {
             return None;
         }
         let order = if message_type == MessageType::Fifo { Some(only_generation(&parts)?) } else { None };
-        Some(JoinableTopic { parts, order })
+        Some(JoinableTopic { parts, order, has_runs: cluster.groups.len() > 1, now })
     }
 
-    /// Stores the messages that [`JoinableTopic::place`] has given to `group`; `admitted` has a slot for each. After
-    /// `None` or a rejection, the caller retries each by itself.
+    /// Stores the messages that [`JoinableTopic::place`] has given this destination; `admitted` has a slot for each.
+    /// After `None` or a rejection, the caller retries each by itself.
     pub async fn send_joined(
         &self,
         context: &CallContext,
         admitted: &[&Admitted],
         topic: &JoinableTopic,
-        group: &GroupName,
+        destination: Destination,
         messages: &Arc<Vec<Message>>,
     ) -> Result<Option<Vec<Stored>>, Refused> {
-        let description = &topic.parts[0].description;
+        let HostedTopic { group, description } = &topic.parts[destination.part];
         if description.message_type == MessageType::Transaction {
             self.clients.sessions.record_half_message(&context.client_id, &description.name);
         }
         let placed = topic.order.is_some().then(|| placed_by(context, group, &topic.parts));
+        let placed = placed.or_else(|| destination.is_by_run.then(|| context.knowing_runs()));
         let generation = topic.order.as_ref().map_or(0, |(generation, _)| *generation);
         let context = placed.as_ref().unwrap_or(context);
         self.send_to(context, admitted, group, &description.name, messages, generation).await

@@ -47,7 +47,8 @@ impl Producer {
                 parts.entry(place(&partitioned, &mut message)?).or_default().push((index, message));
             }
             for (group, mut part) in parts {
-                let carriers = Carriers { asked_first: Vec::new(), chosen: group.clone(), is_keyed: true };
+                let carriers =
+                    Carriers { asked_first: Vec::new(), chosen: group.clone(), is_keyed: true, by_run: None };
                 let questions =
                     self.questions(context, std::slice::from_ref(topic), &carriers, was_moved).await?;
                 // One by one, because other queue counts have divided the first attempt differently.

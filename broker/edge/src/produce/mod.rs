@@ -1,7 +1,7 @@
 //! Chooses the broker group and the queue of messages, and has their leader store them. Start with `send`.
 //!
-//! A retry must reach the deduplication window of its first attempt, so the choice depends on the message: its id, its
-//! message group or lite topic (`order`), or its key ([`keys`]).
+//! A retry must reach the deduplication window of its first attempt, so the choice depends on the message: its id or
+//! the run of its id, its message group or lite topic (`order`), or its key ([`keys`]).
 
 pub mod batch;
 mod first_attempts;
@@ -11,6 +11,7 @@ mod order;
 mod recall;
 pub mod record_batches;
 mod regrouped_retries;
+mod rerouting;
 mod retained;
 mod send;
 mod tombstones;

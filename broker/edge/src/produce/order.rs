@@ -224,6 +224,7 @@ mod tests {
                 config: Default::default(),
                 revoked_perm: 0,
                 reopened: Default::default(),
+                runs_since: None,
                 stamp: None,
             },
         };

@@ -18,6 +18,7 @@ use ledgermq_common::{GroupName, features};
 use tokio::time::timeout;
 
 use super::Producer;
+use crate::metadata::runs::Run;
 use crate::metadata::topics::order_for;
 use crate::produce::record_batches::packing;
 use crate::request::{
@@ -83,7 +84,13 @@ impl Producer {
                     && follows_batch(message)
                     && (is_each_deduplicated || !is_generated(&message.id))
                 {
-                    let group = self.metadata.carrier(context, topic, &message.id).await.ok()?.0.chosen;
+                    let group = self
+                        .metadata
+                        .carrier(context, topic, &message.id, message.queue)
+                        .await
+                        .ok()?
+                        .0
+                        .chosen;
                     if group != *chosen
                         && self.known_question(&group, Question::HandOver) == Question::HandOver
                     {
@@ -118,10 +125,13 @@ impl Producer {
             return Ok(None);
         };
         let order = order_for(&first.id, self.router.cluster(context).await?.groups.keys());
+        // The send itself goes to the first group, unless that delegates the id.
+        let skipped = usize::from(order.len() == 1 || Run::of(&first.id).is_none());
+        let context = &context.knowing_runs();
         let wait = WAIT_MAX.min(context.remaining() / 4);
         let asked: Vec<_> = order
             .iter()
-            .skip(1)
+            .skip(skipped)
             .map(|group| timeout(wait, self.ask_for_duplicates(context, group, messages, is_batch)))
             .collect();
         let mut found = Ok(None);

@@ -1,7 +1,7 @@
 //! Sends: bound to one broker group, handed to its leader.
 //!
-//! The group is chosen by the first message id (`Metadata::carrier`); where order is kept or the topic has lite
-//! topics, by what names the queue ([`crate::produce::order`]).
+//! The group is chosen by the first message id or its run (`Metadata::carrier`); where order is kept or the topic has
+//! lite topics, by what names the queue ([`crate::produce::order`]).
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl Producer {
     ) -> Result<Vec<Stored>, Refused> {
         let first = messages.first().ok_or(Invalid::NoMessages)?;
         let topic = first.topic.clone();
-        let (carriers, accepted) = self.metadata.carrier(context, &topic, &first.id).await?;
+        let (carriers, accepted) = self.metadata.carrier(context, &topic, &first.id, first.queue).await?;
         validate::message_type_fits(&topic, accepted, messages.iter())?;
         // Boxed, so that an ordinary send does not allocate and copy the room for the others.
         let stored = match accepted {
@@ -56,7 +56,7 @@ impl Producer {
         Ok(stored)
     }
 
-    async fn send_by_id(
+    pub(super) async fn send_by_id(
         &self,
         context: &CallContext,
         admitted: &Admitted,
@@ -66,12 +66,14 @@ impl Producer {
     ) -> Result<Vec<Stored>, Refused> {
         let mut was_moved = false;
         loop {
+            let by_run = carriers.by_run.map(|_| Box::new(context.knowing_runs()));
+            let routed = by_run.as_deref().unwrap_or(context);
             if was_moved || !carriers.asked_first.is_empty() {
                 let questions =
                     Box::pin(self.questions(context, std::slice::from_ref(topic), &carriers, was_moved))
                         .await?;
                 if let Some(stored) =
-                    Box::pin(self.first_attempt(context, &questions, Arc::clone(messages))).await?
+                    Box::pin(self.first_attempt(routed, &questions, Arc::clone(messages))).await?
                 {
                     return Ok(stored);
                 }
@@ -80,12 +82,14 @@ impl Producer {
             if messages.len() > 1 {
                 Box::pin(self.announce_batch(context, group, messages, false)).await;
             }
-            if let Some(stored) = self.send_to(context, &[admitted], group, topic, messages, 0).await? {
+            if let Some(stored) = self.send_to(routed, &[admitted], group, topic, messages, 0).await? {
                 return Ok(stored);
             }
             Box::pin(self.after_move(context, group, topic)).await?;
-            (carriers, was_moved) =
-                (Box::pin(self.metadata.carrier(context, topic, &messages[0].id)).await?.0, true);
+            (carriers, was_moved) = (
+                Box::pin(self.metadata.carrier(context, topic, &messages[0].id, messages[0].queue)).await?.0,
+                true,
+            );
             if carriers.is_keyed && messages[0].queue.is_none() {
                 return Box::pin(self.send_by_key(context, admitted, topic, messages)).await;
             }

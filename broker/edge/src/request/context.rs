@@ -40,6 +40,8 @@ pub struct CallContext {
     pub asker: Option<Asker>,
     /// Only nodes set it.
     pub condition: Option<Arc<Condition>>,
+    /// The broker group of a send was chosen knowing that its id is delegated to a run (ADR 0101). Only nodes set it.
+    pub knows_runs: bool,
 }
 
 /// What must still hold when the leader executes a request (ADR 0083).
@@ -177,6 +179,7 @@ impl CallContext {
             internal: true,
             asker: None,
             condition: None,
+            knows_runs: false,
             names: ledgermq_common::NameRules::RocketMq,
         }
     }
@@ -193,6 +196,10 @@ impl CallContext {
 
     pub fn on_condition(&self, condition: Condition) -> Self {
         Self { condition: Some(Arc::new(condition)), ..self.clone() }
+    }
+
+    pub(crate) fn knowing_runs(&self) -> Self {
+        Self { knows_runs: true, ..self.clone() }
     }
 
     pub fn fence(&self) -> Option<&OperationFence> {

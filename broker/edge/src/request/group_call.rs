@@ -388,6 +388,8 @@ pub struct TopicDescription {
     pub revoked_perm: u8,
     /// When the topic was last closed or reopened in this broker group, or grew while compacted; 0 if never.
     pub reopened: UnixMillis,
+    /// Since when the broker group delegates generated ids to their runs (ADR 0101); `None` if it does not.
+    pub runs_since: Option<UnixMillis>,
     /// `None` until the directory lists the topic.
     pub stamp: Option<Arc<TopicStamp>>,
 }

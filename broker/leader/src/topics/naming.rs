@@ -188,6 +188,7 @@ pub fn describe_view(topic: &TopicView) -> Option<TopicDescription> {
         config: topic.config.clone(),
         revoked_perm: topic.revoked_perm,
         reopened: topic.reopened,
+        runs_since: topic.runs_since,
         stamp: topic.stamp.clone(),
     })
 }

@@ -70,6 +70,7 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
         deadline: Instant::now() + wait,
         deadline_given: timeout.is_some(),
         condition: None,
+        knows_runs: false,
         peer,
         connection: None,
         internal: false,

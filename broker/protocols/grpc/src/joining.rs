@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use ledgermq_common::GroupId;
 use ledgermq_common::limits::{DEADLINE_MARGIN_MS, RECEIVE_BATCH_MESSAGES_MAX};
 use ledgermq_common::message::Message;
-use ledgermq_common::{GroupId, GroupName};
 use ledgermq_edge::policy::admission::Admitted;
 use ledgermq_edge::produce::Producer;
-use ledgermq_edge::produce::joining::JoinableTopic;
+use ledgermq_edge::produce::joining::{Destination, JoinableTopic};
 use ledgermq_edge::request::validate::receipt_handle;
 use ledgermq_edge::request::wire::protobuf::{ok, read_sent, sent_type};
 use ledgermq_edge::request::{CallContext, Code, Refused, Stored};
@@ -199,11 +199,15 @@ fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
             }
         };
         let mut message = read_sent(message, topic.clone(), call.context.peer);
-        let group = joinable.place(&mut message);
-        let at = by_group.iter().position(|joined| joined.group == group).unwrap_or_else(|| {
+        let Some(destination) = joinable.place(&mut message) else {
+            let (front, caller) = (Arc::clone(&front), (call.context, admitted));
+            run(Box::pin(async move { store_alone(&front, caller, message, reply).await }));
+            continue;
+        };
+        let at = by_group.iter().position(|joined| joined.destination == destination).unwrap_or_else(|| {
             let (callers, messages, replies) =
                 (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
-            by_group.push(JoinedSends { group, callers, messages, replies });
+            by_group.push(JoinedSends { destination, callers, messages, replies });
             by_group.len() - 1
         });
         by_group[at].callers.push((call.context, admitted));
@@ -217,7 +221,7 @@ fn start_sends(set: Set<SendMessageRequest>, run: &mut impl FnMut(Work)) {
 
 /// Valid sends for one broker group. The lists have one item for each, and are not empty.
 struct JoinedSends {
-    group: GroupName,
+    destination: Destination,
     callers: Vec<(CallContext, Admitted)>,
     messages: Vec<Message>,
     replies: Vec<Reply>,
@@ -225,13 +229,13 @@ struct JoinedSends {
 
 impl JoinedSends {
     async fn store(self, front: Arc<Front>, topic: Arc<JoinableTopic>, deadline: Instant) {
-        let Self { group, callers, messages, mut replies } = self;
+        let Self { destination, callers, messages, mut replies } = self;
         let messages = Arc::new(messages);
         let sent = {
             let context = CallContext { deadline, ..callers[0].0.clone() };
             let admitted: Vec<&Admitted> = callers.iter().map(|(_, admitted)| admitted).collect();
             let sent =
-                pin!(front.edge.producer().send_joined(&context, &admitted, &topic, &group, &messages));
+                pin!(front.edge.producer().send_joined(&context, &admitted, &topic, destination, &messages));
             unless_all_reset(&mut replies, sent).await
         };
         let Some(sent) = sent else { return };

@@ -78,6 +78,7 @@ pub fn describe(
         config: TopicConfig::default(),
         revoked_perm: 0,
         reopened: Default::default(),
+        runs_since: None,
         stamp: None,
     });
     let is_configured = [PERM, READ_QUEUES, WRITE_QUEUES].iter().any(|of| topic.config.get(of).is_some());

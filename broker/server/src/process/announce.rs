@@ -98,6 +98,10 @@ impl TopicRoutes for Routes {
         later.find_map(|topic| listed(&topic))
     }
 
+    fn runs_since_ms(&self) -> Option<u64> {
+        self.0.runs_since().map(UnixMillis::get)
+    }
+
     fn reopened_ms(&self) -> u64 {
         self.0.reopened().get()
     }

@@ -265,8 +265,11 @@ impl Broker {
         let kafka_address = addrs.kafka.map(|bound| config.advertised_kafka(bound)).unwrap_or_default();
         let identified = Arc::clone(&node);
         let same_cluster = SameCluster::new(move || identified.cluster_identity());
-        let forwarded =
-            forward_service_with(executor.clone(), Arc::clone(edge.router().drain()), kafka_address.clone());
+        let forwarded = forward_service_with(
+            edge.producer().rerouting(executor.clone()),
+            Arc::clone(edge.router().drain()),
+            kafka_address.clone(),
+        );
         let peer_admin = grpc_admin::service(admin.clone(), grpc_admin::Callers::Nodes);
         // Raft, repairs and the gossip have the identity in their messages.
         let peer_routes = Routes::new(peers.service())

@@ -27,6 +27,8 @@ pub struct TopicView {
     pub revoked_perm: u8,
     /// When the topic was last closed or reopened in this broker group, or grew while compacted; 0 if never.
     pub reopened: UnixMillis,
+    /// Since when the broker group delegates generated ids to their runs (ADR 0101); `None` if it does not.
+    pub runs_since: Option<UnixMillis>,
     /// `None` until the directory lists the topic.
     pub stamp: Option<std::sync::Arc<ledgermq_common::topic_stamp::TopicStamp>>,
 }
@@ -83,6 +85,7 @@ fn topic_view(applied: &impl HasDirectory, id: TopicId) -> Option<TopicView> {
         config: applied.kernel().topic_config(id),
         revoked_perm: applied.kernel().configs.revoked_perm,
         reopened: applied.kernel().configs.reopened.of(id),
+        runs_since: applied.kernel().runs_since(),
         stamp: applied.directory().fences.stamps.get(&id).cloned(),
     })
 }

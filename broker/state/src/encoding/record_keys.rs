@@ -114,6 +114,7 @@ macro_rules! record_table {
             TimeCaps(TopicId) = b"T\x02",
             EarlierFires(Alone) = b"T\x03",
             RecordedPauses(Alone) = b"T\x04",
+            RunsSince(Alone) = b"c\x06",
         }
     };
 }

@@ -1,4 +1,5 @@
-//! When a topic, or the whole broker group, was last closed to sends or reopened, and when a compacted topic grew.
+//! When a topic, or the whole broker group, was last closed to sends or reopened, when a compacted topic grew, and when
+//! the broker group began to delegate ids to their runs.
 //!
 //! Each of these moves sends between broker groups. Edges ask the others for duplicates until the deduplication window
 //! has passed.
@@ -7,11 +8,12 @@
 //! |---|---|---|
 //! | `TopicReopened` | `c` 4, topic u32 | the log time |
 //! | `GroupReopened` | `c` 5 | the log time |
+//! | `RunsSince` | `c` 6 | the log time; absent if the group had no topic then |
 
 use std::collections::BTreeMap;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::features::REOPENING_TIMES;
+use ledgermq_common::features::{FeatureLevel, ID_RUNS, REOPENING_TIMES};
 use ledgermq_common::topic_config::{TopicConfig, perm};
 
 use super::Kernel;
@@ -25,10 +27,12 @@ use crate::names::TopicId;
 pub(crate) struct Reopened {
     topics: BTreeMap<TopicId, UnixMillis>,
     group: UnixMillis,
+    runs_since: UnixMillis,
 }
 
 in_map! { TopicReopened => UnixMillis, Kernel.configs.reopened.topics }
 alone! { GroupReopened => UnixMillis, Kernel.configs.reopened.group }
+alone! { RunsSince => UnixMillis, Kernel.configs.reopened.runs_since }
 
 impl Reopened {
     pub(crate) fn of(&self, topic: TopicId) -> UnixMillis {
@@ -52,10 +56,11 @@ impl Kernel {
     }
 
     pub(super) fn rewind_reopenings(&mut self, rewind: Rewind) {
-        let Reopened { topics, group } = &mut self.configs.reopened;
+        let Reopened { topics, group, runs_since } = &mut self.configs.reopened;
         let changed = topics.iter_mut().filter_map(|(topic, at)| rewind.cap(at).then_some(*topic));
         let changed = Vec::from_iter(changed);
         self.dirty.extend(rewind.cap(group).then_some(RecordKey::GroupReopened(Alone)));
+        self.dirty.extend(rewind.cap(runs_since).then_some(RecordKey::RunsSince(Alone)));
         for topic in changed {
             self.dirty.insert(RecordKey::TopicReopened(topic));
             self.note_route_change(topic);
@@ -67,6 +72,18 @@ impl Kernel {
             self.configs.reopened.topics.insert(topic, self.scalars.now);
             self.dirty.insert(RecordKey::TopicReopened(topic));
         }
+    }
+
+    /// Called after the feature level has risen from `before`.
+    pub(crate) fn note_start_of_runs(&mut self, before: FeatureLevel) {
+        if before < ID_RUNS && self.feature_level() >= ID_RUNS && !self.topic_names.is_empty() {
+            self.configs.reopened.runs_since = self.scalars.now;
+            self.dirty.insert(RecordKey::RunsSince(Alone));
+        }
+    }
+
+    pub(crate) fn runs_since(&self) -> Option<UnixMillis> {
+        (self.feature_level() >= ID_RUNS).then_some(self.configs.reopened.runs_since)
     }
 
     /// Called when these permission bits of the broker group change.
@@ -82,5 +99,10 @@ impl<S: HasKernel> State<S> {
     /// When the broker group last lost or regained its write permission; 0 if never.
     pub fn reopened(&self) -> UnixMillis {
         self.applied_state().kernel().configs.reopened.group
+    }
+
+    /// Since when the broker group delegates ids to their runs; 0 if it has never kept one.
+    pub fn runs_since(&self) -> Option<UnixMillis> {
+        self.applied_state().kernel().runs_since()
     }
 }

@@ -439,6 +439,7 @@ impl Applied {
     fn raise_feature_level(&mut self, command: RaiseFeatureLevel) -> FeatureLevel {
         if command.level > self.kernel.feature_level() {
             let before = std::mem::replace(&mut self.kernel.scalars.feature_level, command.level);
+            self.kernel.note_start_of_runs(before);
             self.mqtt.lift_attempts_of_shares(&mut self.kernel, before);
             self.kernel.dirty.insert(RecordKey::FeatureLevel(Alone));
         }

@@ -20,6 +20,24 @@ fn a_level_is_raised_by_the_log_and_never_lowered() {
 }
 
 #[test]
+fn only_a_group_with_topics_records_when_it_began_to_delegate_ids() {
+    let mut new = Replica::in_memory();
+    new.topic("t", 1);
+    assert_eq!(new.state.runs_since(), Some(UnixMillis(0)));
+    let mut replica = Replica::at_first_level();
+    raise(&mut replica, FeatureLevel::new(4));
+    replica.topic("t", 1);
+    let since = |replica: &Replica| replica.state.topic("t").expect("created").runs_since;
+    assert_eq!(since(&replica), None);
+    let raised = replica.now;
+    for _ in 0..2 {
+        raise(&mut replica, FeatureLevel::NEWEST);
+        assert_eq!(since(&replica), Some(raised));
+        replica.pass_ms(1_000);
+    }
+}
+
+#[test]
 fn a_level_survives_a_restart_and_reaches_a_replica_by_a_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::open(Some(directory.path()), Log::default());

@@ -96,11 +96,13 @@ impl Producer {
         batch: NewBatch,
     ) -> Result<Option<Appended>, Refused> {
         let Some(packed) = &batch.packed else { return Ok(None) };
-        let (carriers, accepted) = self.metadata.carrier(context, &batch.topic, &packed.first_id).await?;
+        let (carriers, accepted) =
+            self.metadata.carrier(context, &batch.topic, &packed.first_id, batch.queue).await?;
         if accepted != MessageType::Normal || carriers.is_keyed || !carriers.asked_first.is_empty() {
             return Ok(None);
         }
-        self.append_packed(context, admitted, &carriers.chosen, batch).await
+        let by_run = carriers.by_run.map(|_| context.knowing_runs());
+        self.append_packed(by_run.as_ref().unwrap_or(context), admitted, &carriers.chosen, batch).await
     }
 
     /// Like [`Self::send_packed`], to the broker group that the caller has chosen.

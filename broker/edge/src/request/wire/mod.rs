@@ -60,6 +60,7 @@ pub(crate) fn write_request(
             user: context.asker.as_ref().map(|asker| asker.user.to_string()).unwrap_or_default(),
             users_at: context.asker.as_ref().map_or(0, |asker| asker.users_at),
             groups: context.asker.as_ref().map(|asker| asker.principal().groups.to_vec()).unwrap_or_default(),
+            knows_runs: context.knows_runs,
             fence: context.fence().cloned(),
             epochs: context.epochs().cloned().unwrap_or_default(),
         }),
@@ -209,6 +210,7 @@ pub(crate) fn read_request(
         names: ledgermq_common::NameRules::RocketMq,
         connection: None,
         condition: stamp::read_condition(context.fence, context.epochs),
+        knows_runs: context.knows_runs,
         internal: context.internal,
         asker: (!context.user.is_empty())
             .then(|| Asker { groups, ..Asker::new(context.user.as_str().into(), context.users_at) }),
@@ -674,6 +676,7 @@ fn write_topic(topic: TopicDescription) -> pb::Topic {
         config: topic_config::write(&topic.config),
         revoked_perm: topic.revoked_perm.into(),
         reopened_ms: topic.reopened.get(),
+        runs_since_ms: topic.runs_since.map(UnixMillis::get),
         stamp: topic.stamp.as_deref().map(stamp::write),
     }
 }
@@ -689,6 +692,7 @@ fn read_topic(topic: pb::Topic) -> Result<TopicDescription, NameError> {
         config: topic_config::read(topic.config),
         revoked_perm: u8::try_from(topic.revoked_perm).unwrap_or_default(),
         reopened: UnixMillis(topic.reopened_ms),
+        runs_since: topic.runs_since_ms.map(UnixMillis),
         stamp: topic.stamp.map(stamp::read),
     })
 }

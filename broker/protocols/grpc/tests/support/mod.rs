@@ -489,6 +489,7 @@ pub fn topic(name: &str, message_type: MessageType) -> TopicDescription {
         config: Default::default(),
         revoked_perm: 0,
         reopened: Default::default(),
+        runs_since: None,
         stamp: None,
     }
 }

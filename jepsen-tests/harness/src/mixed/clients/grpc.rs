@@ -13,7 +13,8 @@ use ledgermq_client::{
 use tokio::time::timeout;
 
 use super::{
-    Decision, HOLD, LEASE, POLL, PROPERTY, Reader, Request, Settlement, Writer, message_id, user_properties,
+    Decision, HOLD, LEASE, POLL, PROPERTY, Reader, Request, Settlement, Writer, message_id, number_of,
+    user_properties,
 };
 use crate::mixed::context::{Actor, Context, Topic};
 use crate::mixed::features::Feature;
@@ -134,7 +135,7 @@ impl Writer for GrpcWriter {
 
 /// Sends a message again that the application has numbered by its id.
 async fn repeat(producer: &Producer, message: Message, context: &Context) {
-    let number = message.id.as_deref().and_then(|id| usize::from_str_radix(id, 16).ok());
+    let number = message.id.as_deref().and_then(number_of);
     let began = context.now();
     let acknowledged_at = producer.send(message).await.ok().map(|_| context.now());
     if let Some(number) = number {

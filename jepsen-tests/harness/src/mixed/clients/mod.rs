@@ -108,8 +108,17 @@ pub async fn attempt<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow
     tokio::time::timeout(ATTEMPT_TIMEOUT, work).await.context("no response")?
 }
 
+/// In turn, four ids that are one run of a RocketMQ 4 client, and four that have none.
 fn message_id(number: usize) -> String {
-    format!("{number:032X}")
+    if number % 8 < 4 {
+        format!("AC11000204D2{:08X}{number:012X}", number / 8)
+    } else {
+        format!("{number:032X}")
+    }
+}
+
+fn number_of(message_id: &str) -> Option<usize> {
+    usize::from_str_radix(message_id.get(20..)?, 16).ok()
 }
 
 /// Leaves out the properties that brokers and SDKs add.
