@@ -83,7 +83,7 @@ macro_rules! constructors {
 pub(crate) use constructors;
 
 impl Proposal<Vec<Answer>> {
-    /// For what `encode_steps` returns, which is of either kind of shared entry.
+    /// For what `encode_steps` returns, which is of any kind of shared entry.
     pub fn shared(encoded: Bytes) -> Self {
         let steps = |answer| if let Answer::Steps(answers) = answer { Some(answers) } else { None };
         Self { encoded, result: ResultOf(steps) }

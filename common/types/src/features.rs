@@ -199,6 +199,9 @@ pub const SHARED_DELIVERY_ENTRIES: FeatureLevel = FeatureLevel::new(3);
 /// Ends of transactions share entries too (`broker/state/src/command/shared_steps.rs`).
 pub const SHARED_TRANSACTION_ENDS: FeatureLevel = FeatureLevel::new(4);
 
+/// Sends of different connections share entries too (`broker/state/src/command/shared_steps.rs`).
+pub const SHARED_SENDS: FeatureLevel = FeatureLevel::new(5);
+
 /// A leader knows that the messages of a joined receive go to several calls (`broker/edge/src/consume/joining.rs`).
 pub const JOINED_RECEIVES: FeatureLevel = FeatureLevel::new(4);
 

@@ -1,4 +1,4 @@
-//! Lets leases, acknowledgements, ends of transactions and the publishes of devices share log entries (ADR 0069).
+//! Lets sends, leases, acknowledgements, ends of transactions and the publishes of devices share log entries (ADR 0069).
 //!
 //! The first command starts a task, which lets all other runnable tasks add their commands and then proposes them
 //! together. No command waits for a timer or for an earlier entry.
@@ -7,6 +7,7 @@
 //! |---|---|
 //! | a command is alone, or the feature level is too low | it is an entry of its own |
 //! | a lease finds no other command in progress | it is proposed at once, ahead of the response to the send that woke its poll |
+//! | a send finds no other send in progress, or is large and finds no command waiting | it is proposed at once |
 //! | apply rejects one command | the others are not affected |
 //! | the proposal fails | every command of the entry gets that error |
 //! | the caller has gone | the command is still proposed, and its completion runs |
@@ -23,9 +24,9 @@ use ledgermq_state::{Answer, Command, Granted, Proposal, Typed, encode_steps};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Kernel;
 use super::errors::Ended;
 use super::propose::{Outcome, read_result};
+use super::{Kernel, fence};
 
 /// The commands of one entry, some hundreds. A single command may be larger.
 const ENTRY_BYTES_MAX: usize = 32 * 1024;
@@ -39,6 +40,8 @@ pub(super) struct SharedEntries {
     waiting: Mutex<Vec<(Bytes, Completion)>>,
     /// The number of commands that have no result yet, whether they are proposed or not.
     in_progress: AtomicUsize,
+    /// The sends that have no result yet.
+    sends: AtomicUsize,
 }
 
 /// Proposes an acknowledgement, a change of an invisible time, or the end of a transaction.
@@ -50,6 +53,25 @@ pub(crate) async fn propose<T>(kernel: &Arc<Kernel>, command: &Typed<T>) -> Outc
         return Box::pin(kernel.propose(encoded)).await;
     }
     propose_encoded(kernel, encoded).await
+}
+
+/// Proposes the normal or FIFO messages of one send.
+pub(crate) async fn propose_send<T>(kernel: &Arc<Kernel>, proposal: Proposal<T>) -> Outcome<T> {
+    let shared = &kernel.shared_entries;
+    let (others, _counted) = (shared.sends.fetch_add(1, Ordering::Relaxed), Counted(&shared.sends));
+    let is_alone = others == 0
+        || (proposal.encoded.len() > ENTRY_BYTES_MAX / 2 && shared.waiting.lock().is_empty())
+        || fence::is_executing()
+        || kernel.state.feature_level() < features::SHARED_SENDS;
+    if is_alone { kernel.propose(proposal).await } else { propose_encoded(kernel, proposal).await }
+}
+
+struct Counted<'a>(&'a AtomicUsize);
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Proposes any command that can be a step of a shared entry.

@@ -22,7 +22,8 @@
 //! | the same, but that message was recalled or rolled back | PRECONDITION_FAILED |
 //! | of a batch some ids are, others are not | PRECONDITION_FAILED; nothing is stored |
 //!
-//! A send of many plain messages becomes one [batch record](super::batches).
+//! A send of many plain messages becomes one [batch record](super::batches). Smaller ones of all connections
+//! [share entries](shared_entries), after each has passed these checks by itself.
 //!
 //! The queue of a message, where the message does not name one:
 //!
@@ -63,7 +64,7 @@ use super::batches::send_packed;
 use crate::kernel::errors::{Ended, original_has_ended, refused};
 use crate::kernel::propose::{Outcome, enter_log};
 use crate::kernel::records::origin_of;
-use crate::kernel::{Kernel, leadership};
+use crate::kernel::{Kernel, leadership, shared_entries};
 use crate::timers::delayed;
 use crate::topics::topic_config;
 use crate::transactions::transaction;
@@ -430,7 +431,8 @@ async fn propose(
             Proposal::AppendInOrder(encode_append_in_order(now, topic, *generation, messages))
         }
         Entry::Lite(lite_topic, messages) => {
-            Proposal::AppendLite(encode_lite(now, topic, lite_topic, messages))
+            let proposal = Proposal::AppendLite(encode_lite(now, topic, lite_topic, messages));
+            return Ok(kernel.propose(proposal).await?.map(in_queues));
         }
         Entry::Batch(topics, messages) => {
             return match kernel.propose(Proposal::StoreBatch(encode_batch(now, topics, messages))).await? {
@@ -457,7 +459,7 @@ async fn propose(
             );
         }
     };
-    Ok(kernel.propose(proposal).await?.map(in_queues))
+    Ok(shared_entries::propose_send(kernel, proposal).await?.map(in_queues))
 }
 
 fn in_queue(kernel: &Kernel, sent: &Sent<'_>, at: StoredAt) -> Stored {

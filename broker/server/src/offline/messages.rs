@@ -385,7 +385,7 @@ fn records<'a>(command: &'a Command, payload_at: PhysicalOffset) -> Vec<Record<'
         | Command::PublishWills(WithRecords { records, .. }) => {
             records.iter().map(|(_, it)| stored(it)).collect()
         }
-        Command::DeliverySteps(_) | Command::SharedSteps(_) => {
+        Command::DeliverySteps(_) | Command::SharedSteps(_) | Command::SendSteps(_) => {
             command.steps().iter().flat_map(|step| records(step, payload_at)).collect()
         }
         Command::AppendDelayed(it) => it.messages.iter().map(|(_, it)| new(it, Status::Delayed)).collect(),

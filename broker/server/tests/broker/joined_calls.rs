@@ -3,6 +3,7 @@
 //! The clients run on one thread, so the calls of a `join_all` reach the broker in few reads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -73,6 +74,35 @@ async fn joined_fifo_sends_meet_the_queues_and_the_first_attempts_of_sends_that_
         assert_eq!(steps, [(0, steps[0].1), (1, steps[0].1)], "{group}");
     }
     stop(cluster).await;
+}
+
+#[test]
+fn sends_of_different_callers_share_entries_and_keep_their_own_results() {
+    let cluster = Cluster::start(1);
+    let (node, topic) = (&cluster.nodes[0], TopicName::parse("t").expect("a name"));
+    let (hosted, edge) = (node.hosted(), node.at_edge(async |edge| edge.clone()));
+    // On one thread, so that the sends are ready at the same moment.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let send = async |id: String| {
+            let context = CallContext { client_id: id.clone(), ..CallContext::internal(PATIENCE) };
+            let sent = ledgermq_common::message::Message::new(topic.clone(), id, vec![0; 1_024].into());
+            let producer = edge.producer();
+            producer.send(&context, &producer.admit_send()?, &mut Arc::new(vec![sent])).await
+        };
+        let first = send("0".to_owned()).await.expect("the topic is created");
+        let last_index = || hosted.group().status().last.expect("an entry").get();
+        let before = last_index();
+        // The first is a retry, and the last is rejected.
+        let mut results =
+            join_all((0..1_000).map(|id| id.to_string()).chain([String::new()]).map(send)).await;
+        assert!(last_index() - before < 100, "{} entries", last_index() - before);
+        assert!(results.pop().expect("a result").is_err());
+        let stored = Vec::from_iter(results.into_iter().flat_map(|result| result.expect("stored")));
+        assert_eq!((stored[0].place, stored[0].is_repeat), (first[0].place, true));
+        let places = BTreeSet::from_iter(stored.iter().map(|stored| format!("{:?}", stored.place)));
+        assert_eq!(places.len(), 1_000);
+    });
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ pub use ledgermq_common::group_options::GroupOptions;
 pub use ledgermq_common::message::MessageProperties;
 
 pub use self::operation_step::OperationStep;
-pub use self::shared_steps::{DeliverySteps, SharedSteps, encode_steps};
+pub use self::shared_steps::{DeliverySteps, SendSteps, SharedSteps, encode_steps};
 pub use crate::access::commands::audit_log::{AppendAudit, AuditHead, encode_append_audit};
 pub use crate::access::commands::quota::ChangeQuota;
 pub use crate::access::commands::users::{AuditedAction, ChangeAccess, ChangeRole, NoteDeed};

@@ -1,4 +1,4 @@
-//! Leases, acknowledgements, publishes of devices and ends of transactions in one log entry.
+//! Sends, leases, acknowledgements, publishes of devices and ends of transactions in one log entry.
 //!
 //! | Bytes | Field |
 //! |---|---|
@@ -29,11 +29,19 @@ pub struct SharedSteps {
     pub steps: Vec<Command>,
 }
 
+/// Like [`SharedSteps`], and a step may also store normal or FIFO messages.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SendSteps {
+    pub steps: Vec<Command>,
+}
+
 impl Command {
     /// The steps of a shared entry. Any other command is its own only step.
     pub fn steps(&self) -> &[Self] {
         match self {
-            Self::DeliverySteps(DeliverySteps { steps }) | Self::SharedSteps(SharedSteps { steps }) => steps,
+            Self::DeliverySteps(DeliverySteps { steps })
+            | Self::SharedSteps(SharedSteps { steps })
+            | Self::SendSteps(SendSteps { steps }) => steps,
             alone => std::slice::from_ref(alone),
         }
     }
@@ -56,16 +64,27 @@ fn is_shared_step(kind: Kind) -> bool {
     is_delivery_step(kind) || kind == Kind::EndTransaction
 }
 
+fn is_send_step(kind: Kind) -> bool {
+    is_shared_step(kind) || matches!(kind, Kind::AppendMessages | Kind::AppendInOrder)
+}
+
 /// Encodes one entry from commands that [`Command::encode`] has encoded. Their own stamps are dropped. The entry is of
 /// the oldest kind that takes them all.
 pub fn encode_steps(stamped_at: UnixMillis, steps: &[Bytes]) -> Bytes {
     let kind_of = |step: &Bytes| {
-        let kind = Kind::from_number(step[KIND_AT]).filter(|kind| is_shared_step(*kind));
+        let kind = Kind::from_number(step[KIND_AT]).filter(|kind| is_send_step(*kind));
         kind.expect("only some kinds of commands share an entry")
     };
-    let is_delivery = steps.iter().all(|step| is_delivery_step(kind_of(step)));
+    let takes_all = |is_step: fn(Kind) -> bool| steps.iter().all(|step| is_step(kind_of(step)));
+    let kind = if takes_all(is_delivery_step) {
+        Kind::DeliverySteps
+    } else if takes_all(is_shared_step) {
+        Kind::SharedSteps
+    } else {
+        Kind::SendSteps
+    };
     let mut out = BytesMut::with_capacity(HEADER_BYTES + steps.iter().map(Bytes::len).sum::<usize>());
-    put_header(&mut out, if is_delivery { Kind::DeliverySteps } else { Kind::SharedSteps }, stamped_at);
+    put_header(&mut out, kind, stamped_at);
     put_count(&mut out, steps.len());
     for step in steps {
         out.put_u8(kind_of(step) as u8);
@@ -109,5 +128,15 @@ impl Body for SharedSteps {
 
     fn read(reader: &mut FieldReader<'_>) -> Result<Self, CommandError> {
         Ok(Self { steps: read_steps(reader, is_shared_step)? })
+    }
+}
+
+impl Body for SendSteps {
+    fn put(&self, out: &mut BytesMut) {
+        put_steps(&self.steps, out);
+    }
+
+    fn read(reader: &mut FieldReader<'_>) -> Result<Self, CommandError> {
+        Ok(Self { steps: read_steps(reader, is_send_step)? })
     }
 }

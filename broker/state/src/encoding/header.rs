@@ -45,6 +45,7 @@ macro_rules! command_table {
             13 DetachLease(ChangeInvisible) since DETACHED_LEASES,
             220 DeliverySteps(DeliverySteps) since SHARED_DELIVERY_ENTRIES,
             221 SharedSteps(SharedSteps) since SHARED_TRANSACTION_ENDS,
+            222 SendSteps(SendSteps) since SHARED_SENDS,
             20 AppendHalves(AppendHalves) since BASE,
             21 EndTransaction(EndTransaction) since BASE,
             22 CountTransactionChecks(CountTransactionChecks) since BASE,

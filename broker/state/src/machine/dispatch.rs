@@ -314,6 +314,7 @@ dispatch! {
 
     // entries with several commands
     DeliverySteps(body) -> Steps(Vec<Answer>) = Ok(self.execute_steps(body.steps, payload_at, effects));
+    SendSteps(body) -> Steps(Vec<Answer>) = Ok(self.execute_steps(body.steps, payload_at, effects));
     SharedSteps(body) -> Steps(Vec<Answer>) = Ok(self.execute_steps(body.steps, payload_at, effects));
 }
 

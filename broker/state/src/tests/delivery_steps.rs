@@ -113,3 +113,46 @@ fn the_end_of_a_transaction_makes_a_shared_entry_of_another_kind() {
     let as_level_3 = Command::DeliverySteps(DeliverySteps { steps });
     assert_eq!(replica.propose(&as_level_3), Answer::Refused(Refusal::Malformed));
 }
+
+#[test]
+fn sends_that_share_an_entry_keep_their_own_results_and_records() {
+    let mut replica = Replica::in_memory();
+    let (topic, other, now) = (replica.topic("t", 1), replica.topic("u", 1), replica.now);
+    let moved = message(0, "moved");
+    let keys = vec![HandOverSends::key_of_message(topic, &moved.id, moved.record().fingerprint())];
+    replica.propose(&Command::HandOverSends(HandOverSends { keys, is_taken_back: false }));
+    let steps = [
+        encode_append(now, topic, &[message(0, "first")]),
+        encode_append(now, topic, &[message(7, "no such queue")]),
+        encode_append(now, topic, &[moved]),
+        encode_append_in_order(now, other, Generation(0), &[message(0, "other")]),
+        encode_append(now, topic, &[message(0, "first")]),
+        encode_append(now, topic, &[message(0, "second")]),
+    ];
+    let stored = |offset, repeated| {
+        Answer::Stored(vec![StoredAt {
+            queue: QueueId(0),
+            offset: QueueOffset(offset),
+            stored_at: now,
+            repeated,
+        }])
+    };
+    let expected = vec![
+        stored(0, false),
+        Answer::Refused(Refusal::QueueUnknown),
+        Answer::Refused(Refusal::GenerationEnded),
+        stored(0, false),
+        stored(0, true),
+        stored(1, false),
+    ];
+    let entry = encode_steps(now, &steps);
+    assert_eq!(replica.propose_bytes(entry.clone()), Answer::Steps(expected));
+    for (topic, offset, step) in [(topic, 0, 0), (other, 0, 3), (topic, 1, 5)] {
+        let located = replica.state.locate(topic, QueueId(0), QueueOffset(offset)).expect("stored");
+        assert!(steps[step].ends_with(&replica.log.record(located)), "the record of step {step}");
+    }
+
+    let mut at_level_4 = Replica::at_first_level();
+    at_level_4.propose(&Command::RaiseFeatureLevel(RaiseFeatureLevel { level: FeatureLevel::new(4) }));
+    assert_eq!(at_level_4.propose_bytes(entry), Answer::Refused(Refusal::Malformed));
+}

@@ -47,8 +47,11 @@ impl Leader {
                         tagged(*queue, &format!("{}", id % 200), Some(&format!("tag-{tag}")))
                     })
                     .collect();
-                let command = encode_append(self.replica.now, TopicId(*topic), &messages);
-                self.propose(command);
+                let now = self.replica.now;
+                let send = |messages: &[NewMessage]| encode_append(now, TopicId(*topic), messages);
+                // Or each from another connection.
+                let steps = Vec::from_iter(messages.chunks(1).map(send));
+                self.propose(if steps.len() == 3 { encode_steps(now, &steps) } else { send(&messages) });
             }
             Step::Receive { group, topic, max, invisible_ms, tag, client } => {
                 let (group, topic) = (ConsumerGroupId(*group), TopicId(*topic));

@@ -16,8 +16,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{Crash, NODES, Report, TICK_MS, Victim};
 
 /// Prefixes of the commands that clients and periodic tasks cause.
-const NOT_STEPS: [&str; 8] =
-    ["SuspendDelivery", "HandOverSends", "Append", "Lease", "Ack", "DeliverySteps", "RecordCut", "NoteDeed"];
+const NOT_STEPS: [&str; 9] = [
+    "SuspendDelivery",
+    "HandOverSends",
+    "Append",
+    "Lease",
+    "Ack",
+    "DeliverySteps",
+    "SendSteps",
+    "RecordCut",
+    "NoteDeed",
+];
 
 /// The same on all nodes, so that stamps give the true order of proposals.
 #[derive(Debug)]
