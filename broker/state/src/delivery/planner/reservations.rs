@@ -256,6 +256,17 @@ mod tests {
     }
 
     #[test]
+    fn a_release_reports_that_a_plan_came_back_empty_meanwhile() {
+        let (mut lane, reserved) = (Lane::default(), Reserved { ended: vec![(0, 1)], ..Reserved::default() });
+        lane.reserve(&reserved);
+        assert!(!lane.release(&reserved));
+        lane.reserve(&reserved);
+        lane.note_empty_plan();
+        assert!(!lane.release(&Reserved::default()), "the empty plan frees nothing");
+        assert!(lane.release(&reserved));
+    }
+
+    #[test]
     fn free_parts_lie_between_the_held_ones() {
         let mut lane = Lane::default();
         lane.reserve(&Reserved { unseen: vec![(1, 5, 10), (1, 12, 20), (2, 0, 100)], ..Reserved::default() });
