@@ -322,6 +322,28 @@ async fn a_retry_is_stored_once_when_ids_begin_to_follow_their_runs() -> Result<
     bed.passed().await
 }
 
+/// Long after a raise, as in a new cluster, no handover covers the sends of an old nameserver.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_stored_once_between_an_old_nameserver_and_a_new_cluster() -> Result<()> {
+    let old = released::binary(released::FIFTH)?;
+    let bed =
+        Bed::stable(|plan| (plan.binaries, plan.groups) = ([(Member::Nameserver(1), old)].into(), 3)).await?;
+    bed.admin(&["topic", "create", "runs"])?;
+    let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
+    let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
+    let id = |counter: u32| format!("010242AC11000204D20B5B6C00{counter:08X}");
+    let mut sent = 0;
+    for (first, [one, other]) in [(0, [&old_edge, &new_edge]), (1_024, [&new_edge, &old_edge])] {
+        sent += send_each_kind(one, id, first).await?;
+        for retried_at in [other, one] {
+            send_each_kind(retried_at, id, first).await?;
+            let stored = stored_by_group(&bed)?;
+            ensure!(stored.iter().sum::<u64>() == sent, "{stored:?} of {sent}");
+        }
+    }
+    bed.passed().await
+}
+
 /// The old nameserver asks only the group of the whole id, which has delegated the first attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_is_stored_once_when_its_topic_spreads_to_a_group_that_delegates_no_ids() -> Result<()> {
