@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
@@ -10,6 +10,7 @@ use ledgermq_client::proto::admin::NodeStatusRequest;
 use ledgermq_client::{Batch, Client, Message};
 use ledgermq_cluster::Member;
 use ledgermq_common::FeatureLevel;
+use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_jepsen_tests::bed::{Bed, binary};
 use ledgermq_jepsen_tests::history::{Distribution, gaps_ms, judge, monotonic_s};
 use ledgermq_jepsen_tests::python::interpreter;
@@ -277,7 +278,7 @@ async fn a_retry_is_stored_once_when_ids_begin_to_follow_their_runs() -> Result<
     }
     let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
     let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
-    let second = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() - 1_609_459_200;
+    let second = SystemClock.now().get() / 1000 - 1_609_459_200;
     // Of RocketMQ 5 with a clock that is right and one that is a day ahead, and of RocketMQ 4.
     let prefixes = [second, second + 86_400].map(|second| format!("010242AC11000204D2{second:08X}"));
     let prefixes = [&prefixes[0], &prefixes[1], "AC11000204D218B4AAC20000"];
