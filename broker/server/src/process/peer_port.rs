@@ -33,7 +33,7 @@ pub async fn serve(port: ClientListener, routes: Routes, forwarding: Handle) {
         // This fails only when that server has stopped, which it has logged.
         let _ = if is_moved { &to_forwarding } else { &to_raft }.send(connection);
     };
-    let accept = port.into_incoming(std::future::pending()).for_each_concurrent(None, |one| assign(one));
+    let accept = port.into_incoming(std::future::pending()).for_each_concurrent(None, assign);
     tokio::select! {
         () = accept => {}
         () = serve_connections(for_raft, routes) => {}
