@@ -62,19 +62,10 @@ fn purge_and_retain(cluster: &Cluster, runtime: &Runtime) {
         client.send(message("kept", "first", "body")).await;
         let request = DeleteTopicRequest { name: "bulk".to_owned() };
         admin(leader).await.delete_topic(request).await.expect("deleted");
-        // Sends that find the topic missing take turns.
-        client.send(message("margin", "first", "body")).await;
-        let mut senders = tokio::task::JoinSet::new();
-        for sender in 0..16 {
-            // Concurrent sends of one connection would share log entries.
-            let client = Client::connect(&leader.client_addr()).await;
-            senders.spawn(async move {
-                for number in 0..70 {
-                    client.send(message("margin", &format!("{sender} {number}"), "body")).await;
-                }
-            });
+        // More entries than the purge margin. Concurrent sends would share them.
+        for number in 0..1_121 {
+            client.send(message("margin", &number.to_string(), "body")).await;
         }
-        senders.join_all().await;
         snapshot_all().await;
         client.send(message("kept", "last", "body")).await;
     });

@@ -256,7 +256,12 @@ impl Episode<'_> {
         self.connect_load().await?;
         self.site.admin(&["topic", "delete", &old.topic]).await?;
         self.backup = None;
-        self.fill(&fillers, u64::from(PURGE_MARGIN_ENTRIES), 1).await?;
+        // Concurrent sends share entries, so the entries are counted.
+        let margin = u64::from(PURGE_MARGIN_ENTRIES);
+        let target = self.committed_index(group).await? + margin;
+        while self.committed_index(group).await? < target {
+            self.fill(&fillers, margin / 2, 1).await?;
+        }
         self.site
             .until("the purge", async |_| match first_segments.iter().find(|segment| segment.exists()) {
                 Some(segment) => bail!("{} still exists", segment.display()),
@@ -275,9 +280,7 @@ impl Episode<'_> {
         group: u32,
         log_dirs: &[PathBuf],
     ) -> anyhow::Result<()> {
-        let status = self.site.wait_healthy().await?;
-        let replicas = status.groups.iter().filter(|it| it.id == group).flat_map(|it| &it.replicas);
-        let committed = replicas.map(|replica| replica.committed_index).max().unwrap_or(0);
+        let committed = self.committed_index(group).await?;
         self.fill(filler, u64::from(SNAPSHOT_INTERVAL_MIB) + 1, MIB).await?;
         self.site
             .until("a snapshot", async |_| {
@@ -290,8 +293,13 @@ impl Episode<'_> {
             .await
     }
 
-    /// Sends `count` messages of `bytes`, each as an entry of its own. Every producer has one in flight, because
-    /// concurrent sends of one connection share an entry.
+    async fn committed_index(&mut self, group: u32) -> anyhow::Result<u64> {
+        let status = self.site.wait_healthy().await?;
+        let replicas = status.groups.iter().filter(|it| it.id == group).flat_map(|it| &it.replicas);
+        Ok(replicas.map(|replica| replica.committed_index).max().unwrap_or(0))
+    }
+
+    /// Sends `count` messages of `bytes`. Every producer has one in flight.
     async fn fill(&mut self, fillers: &[Producer], count: u64, bytes: usize) -> anyhow::Result<()> {
         for _ in 0..count.div_ceil(fillers.len() as u64) {
             self.site
