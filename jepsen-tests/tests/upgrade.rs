@@ -345,6 +345,34 @@ async fn a_retry_is_stored_once_between_an_old_nameserver_and_a_new_cluster() ->
     bed.passed().await
 }
 
+/// The first id of these batches has no run, so they stay in the group that the old nameserver chose.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_retry_finds_the_batch_that_an_old_nameserver_sent() -> Result<()> {
+    let old = released::binary(released::FIFTH)?;
+    let bed =
+        Bed::stable(|plan| (plan.binaries, plan.groups) = ([(Member::Nameserver(1), old)].into(), 3)).await?;
+    bed.admin(&["topic", "create", "runs"])?;
+    bed.admin(&["topic", "set", "runs", "batch.records=false"])?;
+    let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
+    let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
+    let batch = |number: u32| {
+        let generated =
+            (0..15).map(|run| format!("010242AC11000204D20B5B6C00{:08X}", (number * 15 + run) * 256));
+        let ids = std::iter::once(format!("order-{number}")).chain(generated);
+        Vec::from_iter(ids.map(|id| Message::new("runs", "body").id(id)))
+    };
+    old_edge.producer().send_many(batch(0)).await?;
+    old_edge.producer().send_batch(batch(1).into_iter().fold(Batch::new(), Batch::message)).await?;
+    for number in 0..2 {
+        for message in batch(number) {
+            new_edge.producer().send(message).await?;
+        }
+        let stored = stored_by_group(&bed)?;
+        ensure!(stored.iter().sum::<u64>() == 32, "{stored:?} after the retries of batch {number}");
+    }
+    bed.passed().await
+}
+
 /// The old nameserver asks only the group of the whole id, which has delegated the first attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_is_stored_once_when_its_topic_spreads_to_a_group_that_delegates_no_ids() -> Result<()> {

@@ -163,17 +163,18 @@ impl Producer {
         let mut batch = Batch { messages: Arc::clone(&request.messages), topics, wanted: None };
         let cluster = self.router.cluster(context).await?;
         let carriers = self.first_with_all(context, &cluster, &batch, None).await?;
-        let Some(carriers) = carriers.filter(|carriers| carriers.by_run.is_some()) else { return Ok(None) };
-        let admitted = self.admit_send()?;
         let asked = match request.topics.first().map(|topic| topic.purpose) {
             Some(Purpose::Ask(question)) => Some(question),
             _ => None,
         };
-        let question = asked.unwrap_or(Question::HandOver);
-        for (other, question) in self.questions_beside(context, group, &carriers, question).await? {
-            let attempt = batch.question(&other, question);
-            if let Some(stored) = self.ask_batch(context, &admitted, &mut batch, &attempt).await? {
-                return Ok(Some(stored));
+        if let Some(carriers) = carriers.filter(|carriers| carriers.by_run.is_some()) {
+            let admitted = self.admit_send()?;
+            let question = asked.unwrap_or(Question::HandOver);
+            for (other, question) in self.questions_beside(context, group, &carriers, question).await? {
+                let attempt = batch.question(&other, question);
+                if let Some(stored) = self.ask_batch(context, &admitted, &mut batch, &attempt).await? {
+                    return Ok(Some(stored));
+                }
             }
         }
         if asked.is_none() {

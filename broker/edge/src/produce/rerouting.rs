@@ -3,8 +3,9 @@
 //!
 //! | Forwarded request | What this node does |
 //! |---|---|
-//! | its edge [knows runs](CallContext::knows_runs), its ids are not delegated, or it names queues | executes it |
+//! | its edge [knows runs](CallContext::knows_runs), none of its ids is delegated, or it names queues | executes it |
 //! | a send | routes it as if a client had sent it here |
+//! | a batch in which only later ids are delegated | announces it to the groups of their runs, and then executes it |
 //! | joined sends | routes each; unless all are stored, the edge is told to retry them one by one |
 //! | a packed send | rejects it, so the edge sends its messages |
 //! | an atomic batch | has the group of its run hand it over, and then executes it: its client may have named this group |
@@ -72,6 +73,9 @@ impl Producer {
         let Some(first) = send.messages.first() else { return Ok(None) };
         let (carriers, _) = self.metadata.carrier(context, &send.topic, &first.id, None).await?;
         if carriers.by_run.is_none() {
+            if send.messages.len() > 1 && !send.purpose.is_question() {
+                self.announce_batch(context, group, &send.messages, false).await;
+            }
             return Ok(None);
         }
         if let Purpose::Ask(question) = send.purpose {
@@ -134,19 +138,17 @@ impl Producer {
 
 /// Whether the request stores or looks for messages whose broker group a run may decide.
 fn has_run(request: &GroupRequest) -> bool {
-    let begins_with_run = |messages: &[Message], deciding: usize| {
+    let any_has_run = |messages: &[Message]| {
         messages.iter().all(|message| message.queue.is_none())
-            && messages.iter().take(deciding).any(|message| Run::of(&message.id).is_some())
+            && messages.iter().any(|message| Run::of(&message.id).is_some())
     };
     let take_back = Purpose::Ask(Question::TakeBack);
     match request {
-        // It announces a batch, which announces itself again when it is routed.
+        // It announces a batch, which the node that receives the batch announces again.
         GroupRequest::Send(send) if send.is_joined && send.purpose.is_question() => false,
-        GroupRequest::Send(send) if send.purpose != take_back => {
-            begins_with_run(&send.messages, if send.is_joined { usize::MAX } else { 1 })
-        }
+        GroupRequest::Send(send) if send.purpose != take_back => any_has_run(&send.messages),
         GroupRequest::StoreBatch(batch) => {
-            batch.topics.iter().all(|topic| topic.purpose != take_back) && begins_with_run(&batch.messages, 1)
+            batch.topics.iter().all(|topic| topic.purpose != take_back) && any_has_run(&batch.messages)
         }
         GroupRequest::Records(RecordRequest::Append(batches)) => matches!(
             &batches[..],
@@ -194,7 +196,13 @@ impl LocalGroups for Rerouting {
             && self.local.feature_level(group) >= features::ID_RUNS
             && let Some(response) = Box::pin(self.producer.reroute(group, context, request)).await.transpose()
         {
-            return Ok(response.unwrap_or_else(GroupResponse::Refused));
+            return match response {
+                // The stop has ended this node's calls, and the edge can repeat the request at the next leader.
+                Err(refused) if self.producer.router.stopping().is_cancelled() => {
+                    Err(NotExecuted::OutcomeUnknown { detail: refused.to_string() })
+                }
+                response => Ok(response.unwrap_or_else(GroupResponse::Refused)),
+            };
         }
         self.local.execute(group, context, request).await
     }
