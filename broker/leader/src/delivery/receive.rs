@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::RECEIVE_BATCH_MESSAGES_MAX;
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
 use ledgermq_edge::policy::quotas::{Consumer, Grant};
@@ -252,6 +253,8 @@ impl<'a> Poll<'a> {
                 Wanted::Tags(_) => PLAN_SKIPPED_ENTRIES_MIN,
                 Wanted::Sql(_) => SQL_SKIPPED_MIN,
             };
+            // A lease that ends during the look may be missed by it, and is no longer ahead after it.
+            let expiry_before = poll.wakeup.as_ref().and_then(|_| self.next_expiry());
             match self.look_within(grant, skipped_min).await? {
                 Look::Delivered(messages) => return Ok(messages),
                 _ if poll.is_over() => break,
@@ -276,9 +279,10 @@ impl<'a> Poll<'a> {
                 continue;
             };
             if waiter.is_first()
-                && let Some(wait) = self.until_next_expiry()
+                && let Some(expiry) = expiry_before.into_iter().chain(self.next_expiry()).min()
             {
-                poll.check_again_within(wait);
+                let wait = Duration::from_millis(expiry.saturating_ms_since(delivery.kernel.now()));
+                poll.check_again_within(wait.max(EXPIRY_WAIT_MIN));
             }
         }
         if poll.is_stopping() { Ok(Vec::new()) } else { Box::pin(self.final_attempt()).await }
@@ -343,11 +347,10 @@ impl<'a> Poll<'a> {
         self.request.options.queue.map_or(QueueChoice::All, QueueChoice::One)
     }
 
-    /// The time until a message of this consumer group becomes visible again.
-    fn until_next_expiry(&self) -> Option<Duration> {
-        let now = self.delivery.kernel.now();
-        let next = self.delivery.kernel.state.next_expiry(self.consumer_group.id, self.topic.id, now)?;
-        Some(Duration::from_millis(next.saturating_ms_since(now)).max(EXPIRY_WAIT_MIN))
+    /// When the next message of this consumer group becomes visible again.
+    fn next_expiry(&self) -> Option<UnixMillis> {
+        let kernel = &self.delivery.kernel;
+        kernel.state.next_expiry(self.consumer_group.id, self.topic.id, kernel.now())
     }
 
     /// At the end of a poll even a few unwanted messages are put behind the consumer group.
