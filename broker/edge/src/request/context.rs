@@ -42,6 +42,8 @@ pub struct CallContext {
     pub condition: Option<Arc<Condition>>,
     /// The broker group of a send was chosen knowing that its id is delegated to a run (ADR 0101). Only nodes set it.
     pub knows_runs: bool,
+    /// A quota has delayed the send on this node, and it must enter the log ahead of the next one. It is not forwarded.
+    pub is_paced: bool,
 }
 
 /// What must still hold when the leader executes a request (ADR 0083).
@@ -180,6 +182,7 @@ impl CallContext {
             asker: None,
             condition: None,
             knows_runs: false,
+            is_paced: false,
             names: ledgermq_common::NameRules::RocketMq,
         }
     }

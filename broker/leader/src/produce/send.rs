@@ -459,6 +459,10 @@ async fn propose(
             );
         }
     };
+    // A shared entry is proposed later, so the next paced send could overtake it.
+    if context.is_paced {
+        return Ok(kernel.propose(proposal).await?.map(in_queues));
+    }
     Ok(shared_entries::propose_send(kernel, proposal).await?.map(in_queues))
 }
 

@@ -71,6 +71,7 @@ pub fn context(metadata: &MetadataMap, peer: Option<SocketAddr>) -> Result<CallC
         deadline_given: timeout.is_some(),
         condition: None,
         knows_runs: false,
+        is_paced: false,
         peer,
         connection: None,
         internal: false,

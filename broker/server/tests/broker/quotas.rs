@@ -127,11 +127,26 @@ async fn send_as(
     group: &str,
     bytes: usize,
 ) -> Result<u64, Refused> {
+    send_many_as(edge, admitted, user, group, bytes, 1).await
+}
+
+/// Returns the offset of the first message.
+async fn send_many_as(
+    edge: &Edge,
+    admitted: &Admitted,
+    user: &str,
+    group: &str,
+    bytes: usize,
+    count: usize,
+) -> Result<u64, Refused> {
     let asker = Some(Asker::new(user.into(), 0));
     let context = CallContext { internal: false, asker, ..CallContext::internal(3 * PATIENCE) };
     let (group, topic) = (GroupName::parse(group).expect("a name"), TopicName::parse(TOPIC).expect("a name"));
-    let message = Message::new(topic.clone(), new_id(), vec![b'x'; bytes].into());
-    let messages = Arc::new(vec![Message { queue: Some(QueueId(0)), ..message }]);
+    let message = |_| Message {
+        queue: Some(QueueId(0)),
+        ..Message::new(topic.clone(), new_id(), vec![b'x'; bytes].into())
+    };
+    let messages = Arc::new((0..count).map(message).collect());
     let stored = edge
         .producer()
         .send_to(&context, &[admitted], &group, &topic, &messages, 0)
@@ -245,8 +260,9 @@ fn paced_sends_free_their_admission_slots_keep_their_order_and_continue_when_the
                 let slots = [(); 6].map(|()| edge.producer().admit_send().expect("a slot"));
                 send_as(edge, &slots[0], user, group, 25).await.expect("a full bucket");
                 let mut waiting = Vec::new();
-                for slot in &slots[1..] {
-                    let mut send = Box::pin(send_as(edge, slot, user, group, 1));
+                // The last becomes a batch record, which never waits for a shared entry.
+                for (slot, count) in slots[1..].iter().zip([1, 1, 1, 1, 16]) {
+                    let mut send = Box::pin(send_many_as(edge, slot, user, group, 1, count));
                     while !slot.is_released() {
                         let ended = tokio::time::timeout(Duration::from_millis(5), &mut send).await;
                         assert!(ended.is_err(), "the send was not paced: {ended:?}");

@@ -105,7 +105,8 @@ async fn execute_in_turn(
     };
     turn.0.comes(Box::pin(leadership_lost)).await;
     // The first poll takes the send into the log, or into the FIFO queue in front of it.
-    let mut execution = local.execute(group, context, request);
+    let context = CallContext { is_paced: true, ..context.clone() };
+    let mut execution = local.execute(group, &context, request);
     let first = poll_fn(|task| Poll::Ready(execution.as_mut().poll(task))).await;
     turn.0.started();
     match first {

@@ -211,6 +211,7 @@ pub(crate) fn read_request(
         connection: None,
         condition: stamp::read_condition(context.fence, context.epochs),
         knows_runs: context.knows_runs,
+        is_paced: false,
         internal: context.internal,
         asker: (!context.user.is_empty())
             .then(|| Asker { groups, ..Asker::new(context.user.as_str().into(), context.users_at) }),
