@@ -138,6 +138,21 @@ async fn wait_for(nameserver: &Nameserver, path: &str, wanted: impl Fn(&str) -> 
     tokio::time::timeout(Duration::from_secs(30), asking).await.expect(path);
 }
 
+/// Repeats the current announcement until the nameserver has rejected it.
+async fn await_rejection(nameserver: &Nameserver, announcer: &watch::Sender<Option<Announcement>>) {
+    let rejected = |metrics: &str| -> u64 {
+        let name = "ledgermq_nameserver_registrations_refused_total ";
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).expect(name)
+    };
+    // One request with the previous announcement may be in flight.
+    let earlier = rejected(&http_status(nameserver, "/metrics").await) + 1;
+    wait_for(nameserver, "/metrics", |metrics| {
+        announcer.send_modify(|_| {});
+        rejected(metrics) > earlier
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_cold_nameserver_holds_requests_until_it_knows_the_cluster() {
     let cluster = Cluster::start(2).await;
@@ -193,14 +208,19 @@ async fn a_new_leader_is_used_at_once_and_a_deposed_one_is_not_believed() {
     let (_second, announcements) = watch::channel(Some(announcement(&cluster, 3, 6)));
     let _second_client =
         RegistryClient::start(&addresses, announcements, Arc::new(TcpConnect), &Arc::default());
-    // The deposed leader does not know it and goes on announcing.
+    let sent = client.send_message(java(send("b"))).await.expect("gRPC OK").into_inner();
+    assert_eq!(code_of(&sent.status), Code::Ok);
+
+    // The deposed leader does not know it and goes on announcing. It is believed until its successor has registered.
+    await_rejection(&nameserver, &first).await;
     first.send_modify(|told| {
         if let Some(told) = told {
             told.topics_version += 1;
             told.topics = Routes::of(2, []);
         }
     });
-    for id in ["b", "c", "d"] {
+    await_rejection(&nameserver, &first).await;
+    for id in ["c", "d"] {
         let sent = client.send_message(java(send(id))).await.expect("gRPC OK").into_inner();
         assert_eq!(code_of(&sent.status), Code::Ok);
     }
