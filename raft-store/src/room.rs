@@ -85,6 +85,16 @@ impl LogRoom {
         Ok(())
     }
 
+    /// Allocates the next segment, if there is room for it. Blocks.
+    pub fn reserve_next<T>(&self, allocate: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        // It counts as reserved before it leaves the free space, or a look in between would miss a whole segment.
+        let allocated = self.check_segment().and_then(|()| {
+            self.reserved_next(true);
+            allocate()
+        });
+        allocated.inspect_err(|_| self.reserved_next(false))
+    }
+
     /// So large was the newest snapshot; the next one is written before an older one goes.
     pub fn snapshot_takes(&self, bytes: u64) {
         self.snapshot_bytes.store(bytes, Ordering::Relaxed);
@@ -191,6 +201,20 @@ mod tests {
         assert_eq!(room.left_bytes(), 70 + 200);
         room.snapshot_takes(30);
         assert_eq!(room.left_bytes(), 70 + 100, "a snapshot has its room");
+    }
+
+    #[test]
+    fn a_segment_counts_while_it_is_allocated_and_not_after_that_has_failed() {
+        let disk = SimulatedDisk::new(1);
+        disk.set_capacity(300);
+        let room = LogRoom::new(Arc::new(disk.clone()), PathBuf::from("/"), 100, 0);
+        room.reserve_next(|| Err::<(), _>(io::ErrorKind::QuotaExceeded.into())).unwrap_err();
+        assert_eq!(room.left_bytes(), 300);
+        let meanwhile = room.reserve_next(|| {
+            disk.set_capacity(200);
+            room.look().map(|_| room.left_bytes())
+        });
+        assert_eq!((meanwhile.unwrap(), room.left_bytes()), (300, 300));
     }
 
     #[test]

@@ -253,7 +253,6 @@ impl Shared {
             if matches!(tasks.next, Next::Requested) {
                 tasks.next = Next::Preparing;
                 let prepared = MutexGuard::unlocked(&mut tasks, || self.prepare());
-                self.room.reserved_next(prepared.is_ok());
                 tasks.next = prepared.map_or_else(failed_to_prepare, Next::Ready);
                 self.changed.notify_all();
             } else if let Some((segment, upto)) = tasks.fill.take() {
@@ -323,8 +322,7 @@ impl Shared {
     }
 
     fn prepare(&self) -> io::Result<Prepared> {
-        self.room.check_segment()?;
-        prepare(&*self.disk, &self.plan)
+        self.room.reserve_next(|| prepare(&*self.disk, &self.plan))
     }
 
     /// Returns whether it succeeded.
