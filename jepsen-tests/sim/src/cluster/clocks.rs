@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ledgermq_broker::execution::agreement::{Agreement, ClockRecord};
-use ledgermq_common::clock::{Clock as _, UnixMillis};
+use ledgermq_common::clock::{Clock, UnixMillis};
 use ledgermq_common::steady_clock::{SteadyClock, TimeSource};
 use ledgermq_common::{GroupId, NodeId};
 use parking_lot::Mutex;
@@ -19,6 +19,25 @@ use crate::workload::node_number;
 pub const RETENTION_S: u64 = 3_600;
 const INTERVAL: Duration = Duration::from_millis(500);
 const ROUND_TRIP: Duration = Duration::from_millis(10);
+
+/// The clock of nodes that compare none. Simulated time stands still while code runs, so a test lets some pass here.
+#[derive(Debug, Default)]
+pub struct CommonClock {
+    ahead_ms: AtomicU64,
+    /// The readings before the next step, and its milliseconds.
+    pub step: Mutex<Option<(u32, u64)>>,
+}
+
+impl Clock for CommonClock {
+    fn now(&self) -> UnixMillis {
+        let mut step = self.step.lock();
+        match step.take() {
+            Some((0, ms)) => _ = self.ahead_ms.fetch_add(ms, Ordering::Relaxed),
+            later => *step = later.map(|(readings, ms)| (readings - 1, ms)),
+        }
+        TrueClock.now().saturating_add_ms(self.ahead_ms.load(Ordering::Relaxed))
+    }
+}
 
 /// It outlives the process.
 #[derive(Debug, Default)]

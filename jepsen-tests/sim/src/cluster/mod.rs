@@ -19,6 +19,8 @@ mod load;
 mod node;
 mod operator;
 #[cfg(test)]
+mod race_tests;
+#[cfg(test)]
 mod renewal_tests;
 #[cfg(test)]
 mod task_tests;
@@ -33,6 +35,7 @@ use anyhow::anyhow;
 use ledgermq_common::GroupName;
 use parking_lot::Mutex;
 
+use self::clocks::CommonClock;
 use self::node::Node;
 use self::witness::Witness;
 use crate::network::{HostState, Network};
@@ -73,6 +76,7 @@ struct Cluster {
     seed: u64,
     /// Otherwise each node has the true time.
     compares_clocks: bool,
+    common_clock: Arc<CommonClock>,
     network: Network,
     nodes: [Node; NODES],
     witness: Arc<Mutex<Witness>>,
@@ -96,6 +100,7 @@ fn simulate(
     let cluster = Arc::new(Cluster {
         seed,
         compares_clocks,
+        common_clock: Arc::default(),
         network: Network::default(),
         nodes: std::array::from_fn(|index| Node::new(seed, index)),
         witness: Arc::new(Mutex::new(Witness::new(crash, !compares_clocks))),

@@ -99,7 +99,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let agreement = cluster.compares_clocks.then(|| clocks::start(&cluster, index));
     let clock: Arc<dyn Clock> = match &agreement {
         Some(agreement) => Arc::new(agreement.clock().clone()),
-        None => Arc::new(TrueClock),
+        None => cluster.common_clock.clone(),
     };
     let (peers, stopping) = (PeerServer::new(), watch::Sender::new(false));
     let connect = Arc::new(SimConnect { network: cluster.network.clone(), host: host_name(index) });

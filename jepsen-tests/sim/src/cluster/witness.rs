@@ -42,7 +42,7 @@ impl Clock for TrueClock {
 pub struct Witness {
     crash: Crash,
     /// The check of the cuts needs them.
-    has_true_stamps: bool,
+    pub has_true_stamps: bool,
     /// Its name, and the node that was asked.
     operation: Option<(&'static str, usize)>,
     steps: Vec<String>,
