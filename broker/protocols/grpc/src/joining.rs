@@ -32,6 +32,7 @@ use ledgermq_proto::rocketmq::{
 use tokio::time::Instant;
 
 use crate::direct::{Call, Work};
+use crate::equality::{same_resource, same_text};
 use crate::reply::{Reply, unless_all_reset};
 use crate::request::Request;
 use crate::send::{id_of, none_stored, result};
@@ -84,7 +85,7 @@ impl Joining {
                 let member = Member { call, request, reply };
                 add(&mut self.sends, JOINED_CALLS_MAX, member, bytes, |a, b| {
                     let (a, b) = (&a.messages[0], &b.messages[0]);
-                    a.topic == b.topic && sent_type(a) == sent_type(b)
+                    same_resource(a.topic.as_ref(), b.topic.as_ref()) && sent_type(a) == sent_type(b)
                 });
             }
             Request::Ack(request) => {
@@ -98,7 +99,9 @@ impl Joining {
                 // By broker group too, because one without a leader would delay the responses of the others.
                 let member = Member { call, request: (handle.group, request), reply };
                 add(&mut self.acks, JOINED_CALLS_MAX, member, bytes, |(of_a, a), (of_b, b)| {
-                    (of_a, &a.topic, &a.group) == (of_b, &b.topic, &b.group)
+                    of_a == of_b
+                        && same_resource(a.topic.as_ref(), b.topic.as_ref())
+                        && same_resource(a.group.as_ref(), b.group.as_ref())
                 });
             }
             Request::Receive(request) => {
@@ -165,8 +168,8 @@ fn add<R>(
 
 fn is_same_caller(a: &CallContext, b: &CallContext) -> bool {
     a.names == b.names
-        && (&a.client_id, &a.asker, &a.namespace, a.language)
-            == (&b.client_id, &b.asker, &b.namespace, b.language)
+        && (&a.client_id, &a.asker, a.language) == (&b.client_id, &b.asker, b.language)
+        && same_text(&a.namespace, &b.namespace)
 }
 
 /// Splits the sends by the broker group that each message id or message group selects.

@@ -18,6 +18,7 @@
 //! | [`admin`] | the binding of the admin service |
 //! | [`validate`] | the rules of this protocol on names, messages and durations |
 //! | [`tags`] | filters of type TAG |
+//! | [`equality`] | comparisons of fields that are usually empty |
 //! | [`status`] | refusals in the codes that an SDK knows |
 //! | [`sdk_rules`] | what an official SDK gets otherwise than others |
 //! | [`settings`] | telemetry |
@@ -31,6 +32,7 @@ pub mod admin;
 mod calls;
 mod clients;
 mod direct;
+mod equality;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod headers;

@@ -28,6 +28,7 @@ use ledgermq_proto::rocketmq::{
     self as pb, FilterExpression, FilterType, Message, OffsetOption, Resource, SystemProperties,
 };
 
+use crate::equality::same_resource;
 use crate::tags;
 
 /// The longest that a producer may delay the first check of its transaction.
@@ -78,7 +79,7 @@ pub fn messages(names: NameRules, messages: &[Message], now_ms: u64) -> Result<T
     check_count(messages)?;
     let mut bytes_total = 0usize;
     for (index, message) in messages.iter().enumerate() {
-        if message.topic != first.topic {
+        if !same_resource(message.topic.as_ref(), first.topic.as_ref()) {
             let first = excerpt(topic_name.as_str());
             let other = excerpt(message.topic.as_ref().map_or("", |topic| &topic.name));
             let why = format!(

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{Member, Set};
 use crate::direct::{Work, deliver};
+use crate::equality::same_resource;
 use crate::receive::{broker_of, items};
 use crate::reply::unless_all_reset;
 use crate::validate;
@@ -27,9 +28,9 @@ pub(super) fn may_join(request: &ReceiveMessageRequest) -> bool {
 
 pub(super) fn are_alike(a: &ReceiveMessageRequest, b: &ReceiveMessageRequest) -> bool {
     let queues = a.message_queue.as_ref().zip(b.message_queue.as_ref());
-    queues.is_some_and(|(a, b)| a.topic == b.topic)
+    queues.is_some_and(|(a, b)| same_resource(a.topic.as_ref(), b.topic.as_ref()))
         && broker_of(a) == broker_of(b)
-        && a.group == b.group
+        && same_resource(a.group.as_ref(), b.group.as_ref())
         && a.filter_expression == b.filter_expression
         && a.invisible_duration == b.invisible_duration
 }
