@@ -323,15 +323,21 @@ async fn a_retry_is_stored_once_when_ids_begin_to_follow_their_runs() -> Result<
     bed.passed().await
 }
 
-/// Long after a raise, as in a new cluster, no handover covers the sends of an old nameserver.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_is_stored_once_between_an_old_nameserver_and_a_new_cluster() -> Result<()> {
+/// A new cluster with the topic `runs` in three broker groups, a client of an old nameserver, and one of a broker.
+async fn behind_an_old_nameserver() -> Result<(Bed, Client, Client)> {
     let old = released::binary(released::FIFTH)?;
     let bed =
         Bed::stable(|plan| (plan.binaries, plan.groups) = ([(Member::Nameserver(1), old)].into(), 3)).await?;
     bed.admin(&["topic", "create", "runs"])?;
     let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
     let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
+    Ok((bed, old_edge, new_edge))
+}
+
+/// Long after a raise, as in a new cluster, no handover covers the sends of an old nameserver.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_stored_once_between_an_old_nameserver_and_a_new_cluster() -> Result<()> {
+    let (bed, old_edge, new_edge) = behind_an_old_nameserver().await?;
     let id = |counter: u32| format!("010242AC11000204D20B5B6C00{counter:08X}");
     let mut sent = 0;
     for (first, [one, other]) in [(0, [&old_edge, &new_edge]), (1_024, [&new_edge, &old_edge])] {
@@ -348,13 +354,8 @@ async fn a_retry_is_stored_once_between_an_old_nameserver_and_a_new_cluster() ->
 /// The first id of these batches has no run, so they stay in the group that the old nameserver chose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_retry_finds_the_batch_that_an_old_nameserver_sent() -> Result<()> {
-    let old = released::binary(released::FIFTH)?;
-    let bed =
-        Bed::stable(|plan| (plan.binaries, plan.groups) = ([(Member::Nameserver(1), old)].into(), 3)).await?;
-    bed.admin(&["topic", "create", "runs"])?;
+    let (bed, old_edge, new_edge) = behind_an_old_nameserver().await?;
     bed.admin(&["topic", "set", "runs", "batch.records=false"])?;
-    let old_edge = Client::connect(&bed.cluster.nameserver_access_points(), bed.cluster.options()).await?;
-    let new_edge = Client::connect(&bed.cluster.access_point(NODES[0])?, bed.cluster.options()).await?;
     let batch = |number: u32| {
         let generated =
             (0..15).map(|run| format!("010242AC11000204D20B5B6C00{:08X}", (number * 15 + run) * 256));

@@ -211,7 +211,7 @@ async fn a_new_leader_is_used_at_once_and_a_deposed_one_is_not_believed() {
     let sent = client.send_message(java(send("b"))).await.expect("gRPC OK").into_inner();
     assert_eq!(code_of(&sent.status), Code::Ok);
 
-    // The deposed leader does not know it and goes on announcing. It is believed until its successor has registered.
+    // The deposed leader does not know it and goes on announcing. It is trusted until its successor has registered.
     await_rejection(&nameserver, &first).await;
     first.send_modify(|told| {
         if let Some(told) = told {
