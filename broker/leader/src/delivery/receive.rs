@@ -19,6 +19,7 @@
 //! | client, or the node between, gone before the lease or with the answer | the messages are released ([`release`](super::release)) |
 //! | the client says that it ends | its polls do, wherever they wait |
 //! | leadership is being [transferred](crate::hosted::transfer) | a receive with automatic renewal waits |
+//! | the consumer group's `fifo` changes | the next look goes by the new setting |
 //! | a quota is exceeded | a smaller batch, or the poll waits for quota before it plans |
 //! | a record cannot be read | the message is not delivered; its lease ends and it is tried again. A receive that has no other message fails |
 //! | stop of the process | MESSAGE_NOT_FOUND: the client polls again, elsewhere |
@@ -69,7 +70,7 @@ const RECEIVE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The least time between two looks that the end of a lease causes.
 const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(5);
 
-/// Everything about a receive that does not change while it waits.
+/// A receive, from its first look to its response.
 struct Poll<'a> {
     delivery: &'a Arc<Delivery>,
     request: &'a ReceiveRequest,
@@ -241,6 +242,13 @@ impl<'a> Poll<'a> {
     async fn until(&mut self, ends: Instant) -> Result<Vec<Delivered>, Ended> {
         let mut poll = LongPoll::new(&self.delivery.kernel, ends, None::<Arc<Waiter>>);
         while poll.next().await? {
+            if poll.wakeup.is_some() && self.follow_fifo_setting()? {
+                if self.request.options.is_joined {
+                    return Ok(Vec::new());
+                }
+                // The setting also selects the line in which it waits.
+                (poll.wakeup, self.waiter) = (None, None);
+            }
             group_options::check_consume(&self.delivery.kernel, &self.consumer_group, false)?;
             group_options::check_topic(&self.delivery.kernel, &self.consumer_group, &self.topic.name)?;
             let delivery = self.delivery;
@@ -286,6 +294,16 @@ impl<'a> Poll<'a> {
             }
         }
         if poll.is_stopping() { Ok(Vec::new()) } else { Box::pin(self.final_attempt()).await }
+    }
+
+    /// Returns whether the consumer group's `fifo` has changed while the receive waited.
+    fn follow_fifo_setting(&mut self) -> Result<bool, Ended> {
+        let current = self.delivery.kernel.state.consumer_group_by_id(self.consumer_group.id);
+        let was_fifo = self.consumer_group.settings.fifo;
+        let Some(changed) = current.filter(|group| group.settings.fifo != was_fifo) else { return Ok(false) };
+        in_order::check_queue_order(&self.topic, &changed, self.request)?;
+        self.consumer_group = changed;
+        Ok(true)
     }
 
     fn register(&mut self) -> Result<Arc<Waiter>, PollingFull> {

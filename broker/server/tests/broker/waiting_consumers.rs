@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use ledgermq_common::{ConsumerGroupName, GroupName, TopicName};
 use ledgermq_edge::request::{CallContext, Filter, GroupRequest, GroupResponse, ReceiveRequest};
 use ledgermq_proto::admin as wire;
-use ledgermq_proto::rocketmq::Message;
+use ledgermq_proto::rocketmq::{Message, MessageType};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -28,9 +28,13 @@ struct Bed {
 
 impl Bed {
     async fn start(queues: u32) -> Self {
+        Self::with_topic(queues, MessageType::Normal).await
+    }
+
+    async fn with_topic(queues: u32, message_type: MessageType) -> Self {
         let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.expect("a cluster");
-        let create =
-            wire::CreateTopicRequest { name: "t".to_owned(), queues, ..wire::CreateTopicRequest::default() };
+        let (name, message_type) = ("t".to_owned(), message_type.into());
+        let create = wire::CreateTopicRequest { name, queues, message_type, ..Default::default() };
         admin(&cluster, 0).await.create_topic(create).await.expect("created");
         let client = Client::connect(&cluster.nodes[0].client_addr()).await;
         Self { cluster, client, polls: JoinSet::new() }
@@ -53,6 +57,12 @@ impl Bed {
     fn all_wait(&self) {
         let all_wait = || (self.cluster.nodes[0].long_polls() == self.polls.len()).then_some(());
         tokio::task::block_in_place(|| eventually("all polls wait", all_wait));
+    }
+
+    async fn set_fifo(&self, fifo: bool) {
+        let set =
+            wire::SetConsumerGroupRequest { name: "c".to_owned(), fifo: Some(fifo), ..Default::default() };
+        admin(&self.cluster, 0).await.set_consumer_group(set).await.expect("set");
     }
 
     fn checks(&self) -> u64 {
@@ -144,6 +154,27 @@ async fn a_receive_that_waited_before_a_lease_began_gets_the_message_when_the_le
     });
     assert_eq!(BTreeSet::from_iter(attempts), [1, 2, 3].into());
     bed.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_receives_follow_a_change_of_the_fifo_setting() {
+    // Once `a0` is held, only a FIFO consumer group passes over `a1`.
+    for (fifo, expected) in [(true, ["a0", "b0"]), (false, ["a0", "a1"])] {
+        let mut bed = Bed::with_topic(1, MessageType::Fifo).await;
+        bed.set_fifo(!fifo).await;
+        bed.add_receives(2, Receive { batch: 1, ..Receive::default() }).await;
+        bed.set_fifo(fifo).await;
+        for name in ["a0", "a1", "b0"] {
+            let mut message = tagged("t", name, "any");
+            let system = message.system_properties.as_mut().expect("system properties");
+            system.message_group = Some(name[..1].to_owned());
+            bed.client.send(message).await;
+        }
+        let mut received = [bed.next_response().await, bed.next_response().await].concat();
+        received.sort();
+        assert_eq!(received, expected);
+        bed.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
