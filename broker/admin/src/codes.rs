@@ -34,6 +34,7 @@ stable_codes! {
     ArchiveBehind "archive_behind",
     NodeDraining "node_draining",
     DiskNearlyFull "disk_nearly_full",
+    ConnectionsRefused "connections_refused",
     ClockSkew "clock_skew",
     ClockDisputed "clock_disputed",
     SettingDiffers "setting_differs",

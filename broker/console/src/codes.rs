@@ -175,6 +175,10 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::CertificateExpiring => {
             texts!("节点 {node} 的 {detail} 证书将在 {time}后过期。", "请替换证书文件，无需重启。")
         }
+        Problem::ConnectionsRefused => texts!(
+            "节点 {node} 在最近五分钟内拒绝了连接，因为 {detail} 已满。",
+            "其日志指出了达到的上限。请提高该上限，或将客户端分散到更多节点。"
+        ),
         Problem::AccessProblem => {
             texts!("节点 {node} 无法认证部分用户：{detail}。", "请检查其配置中的 `[access]` 部分。")
         }

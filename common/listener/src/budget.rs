@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use ledgermq_monitoring::{Exposition, metrics};
 use parking_lot::Mutex;
@@ -72,6 +73,12 @@ impl ConnectionBudget {
             family.sample(&[port.label(), "port"], port.refused_by_port.load(Relaxed));
             family.sample(&[port.label(), "open_files"], port.refused_by_open_files.load(Relaxed));
         }
+    }
+
+    /// The keys of the ports that have warned of a refused connection within `period`.
+    pub fn refusing(&self, period: Duration, now: Instant) -> impl Iterator<Item = &'static str> {
+        let has_warned = move |port: &PortShare| port.warned_at.lock().is_some_and(|at| now < at + period);
+        self.ports.iter().filter(move |port| has_warned(port)).map(|port| port.key)
     }
 
     pub(crate) fn port(&self, key: &str) -> Arc<PortShare> {
@@ -218,6 +225,8 @@ mod tests {
         for part in ["listen.client (127.0.0.1:8081)", "4 connections", "8 open files", "ulimit -n"] {
             assert!(warning.contains(part), "{warning}");
         }
+        let refusing = |at| Vec::from_iter(budget.refusing(Duration::from_secs(300), at));
+        assert_eq!([refusing(now), refusing(now + Duration::from_secs(300))], [vec![KEYS[0]], vec![]]);
         let later = port.refuse(Full::Port, socket, now + REFUSAL_WARNING_INTERVAL).expect("a warning");
         assert!(later.contains("limit of 20000 connections"), "{later}");
 

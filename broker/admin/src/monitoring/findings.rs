@@ -200,6 +200,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             },
             "Replace the certificate files. No restart is needed.".to_owned(),
         ),
+        Problem::ConnectionsRefused => (
+            format!("Node {node} refused connections in the last five minutes, because {detail} was full."),
+            "Its log names the limit. Raise that, or spread the clients over more nodes.".to_owned(),
+        ),
         Problem::AccessProblem => (
             format!("Node {node} cannot authenticate all users: {detail}."),
             "Check the `[access]` section of its configuration.".to_owned(),

@@ -12,7 +12,7 @@ use ledgermq_proto::admin::{
     AccessPropagation, CheckHealthRequest, ClientPage, Finding, ListClientsRequest, Severity,
     ShowAccessPropagationRequest,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -23,6 +23,7 @@ use crate::node::{ClusterMap, Node};
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_700);
 const CERTIFICATE_NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
+const REFUSAL_NOTICE: Duration = Duration::from_secs(5 * 60);
 /// Beyond `archive.interval_ms`.
 const ARCHIVE_LAG_WARNING_MS: u64 = 55_000;
 
@@ -112,6 +113,10 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         detail: format!("{} / {}", config.zone(), entry.zone),
         ..of_node(Problem::ZoneConflict)
     }));
+    let refusing = node.connections().refusing(REFUSAL_NOTICE, Instant::now());
+    findings.extend(
+        refusing.map(|key| Finding { detail: key.to_owned(), ..of_node(Problem::ConnectionsRefused) }),
+    );
     let access = node.access_health();
     for (severity, problems) in [(Severity::Critical, access.reasons), (Severity::Warning, access.warnings)] {
         let finding =

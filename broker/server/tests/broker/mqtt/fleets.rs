@@ -92,3 +92,20 @@ fn the_memory_for_sessions_is_a_setting_and_stored_sessions_outlast_a_lower_one(
         assert_eq!((0..200).find(|number| !accepts(node, *number)), Some(sessions), "{limit}");
     }
 }
+
+#[test]
+fn the_health_check_reports_a_port_that_refuses_connections() {
+    let cluster = start_with(1, |config| config.mqtt.connections_max = 1);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let full_port = || {
+        let check = async {
+            let request = ledgermq_proto::admin::CheckHealthRequest::default();
+            crate::support::admin(&cluster, 0).await.check_health(request).await
+        };
+        let mut findings = runtime.block_on(check).expect("a report").into_inner().findings.into_iter();
+        findings.find(|finding| finding.code == "connections_refused").map(|finding| finding.detail)
+    };
+    assert_eq!(full_port(), None);
+    let _connections = [(); 2].map(|()| std::net::TcpStream::connect(cluster.nodes[0].mqtt_addr()));
+    assert_eq!(eventually("the finding", full_port), "listen.mqtt");
+}
