@@ -47,6 +47,8 @@ use crate::raft::vocabulary::{Command, Consensus};
 const TOGETHER_MAX: usize = 4_096;
 /// Batches that may be unanswered before the next one waits.
 const PIPELINE_DEPTH: usize = 3;
+/// While the unanswered batches span less, waiting for the timer adds latency and saves no CPU time.
+const SLOW_COMMIT: Duration = Duration::from_micros(1_500);
 const BATCHES_PER_COMMIT: u32 = 16;
 /// The resolution of the timer.
 const GATHER_MIN: Duration = Duration::from_millis(1);
@@ -146,7 +148,7 @@ impl Proposals {
         let unanswered = self.unanswered.lock();
         let (oldest, newest) = (*unanswered.front()?, *unanswered.back()?);
         let spacing = ((newest - oldest) / BATCHES_PER_COMMIT).clamp(GATHER_MIN, GATHER_MAX);
-        (unanswered.len() >= PIPELINE_DEPTH).then(|| newest + spacing)
+        (unanswered.len() >= PIPELINE_DEPTH && newest - oldest >= SLOW_COMMIT).then(|| newest + spacing)
     }
 
     fn take(&self) -> Vec<Proposal> {
@@ -241,6 +243,20 @@ mod tests {
         });
         assert_eq!(start.elapsed(), second);
         assert!(!proposals.resume(short) && !proposals.resume(long));
+    }
+
+    #[test]
+    fn commands_gather_only_behind_several_slow_batches() {
+        let start = Instant::now();
+        let wait_after = |handed_over_us: &[u64]| {
+            let times = handed_over_us.iter().map(|us| start + Duration::from_micros(*us));
+            let proposals = Proposals { unanswered: Mutex::new(times.collect()), ..Proposals::default() };
+            proposals.next_batch_due().map(|due| (due - start).as_micros())
+        };
+        assert_eq!(wait_after(&[0, 32_000]), None);
+        assert_eq!(wait_after(&[0, 200, 400, 600]), None);
+        assert_eq!(wait_after(&[0, 1_000, 2_000]), Some(3_000));
+        assert_eq!(wait_after(&[0, 1_000, 32_000]), Some(34_000));
     }
 
     #[tokio::test]
