@@ -60,7 +60,7 @@ async fn receive(life: &Life, consumer_group: &str) -> Result<u32> {
         consumer_group: ConsumerGroupName::parse(consumer_group)?,
         topic: TopicName::parse(TOPIC)?,
         batch_size: 1,
-        invisible_ms: LEASE_MS.try_into()?,
+        invisible_ms: LEASE_MS,
         auto_renew: false,
         filter: Filter::All,
         attempt_id: None,
