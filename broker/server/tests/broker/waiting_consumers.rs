@@ -158,7 +158,7 @@ async fn a_receive_that_waited_before_a_lease_began_gets_the_message_when_the_le
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_receives_follow_a_change_of_the_fifo_setting() {
-    // Once `a0` is held, only a FIFO consumer group passes over `a1`.
+    // Once `a0` is held, only a FIFO consumer group skips `a1`.
     for (fifo, expected) in [(true, ["a0", "b0"]), (false, ["a0", "a1"])] {
         let mut bed = Bed::with_topic(1, MessageType::Fifo).await;
         bed.set_fifo(!fifo).await;
