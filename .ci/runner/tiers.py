@@ -71,6 +71,7 @@ NOT_IN_GATE = {
         "needs clients in other languages, which are downloaded": [
             "jepsen-tests/differential",
             "jepsen-tests/operation::frameworks",
+            "jepsen-tests/operation::serializers",
             "jepsen-tests/relay::a_consumer_group_leaves_rocketmq_*",
         ],
     },

@@ -13,6 +13,7 @@ fn main() -> anyhow::Result<()> {
     for folder in ["clients/grpc/python", "clients/remoting/python", "clients/kafka/python", "clients/mqtt"] {
         python(folder)?;
     }
+    python("clients/kafka/serializers")?;
     node("clients/grpc/node", "sdk.js")?;
     node("clients/remoting/node", "remoting.js")?;
     node("operations/console", "journeys.js")?;

@@ -29,7 +29,7 @@ pub use self::schema::SchemaFile;
 use self::schema::{Format, Framing, Schema};
 pub use self::settings::SchemasSection;
 
-/// In memory, a Protobuf message can take 300 times its encoded size.
+/// In memory, a well-known type of Protobuf can take 300 times its encoded size.
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
 /// The schema parsers recurse as deeply as the bounds on a schema allow. Only the used part takes memory.
 const STACK_BYTES: usize = 128 * 1024 * 1024;
@@ -59,18 +59,29 @@ pub const NO_REGISTRY: &str =
 /// Where the schemas of topics come from.
 #[derive(Default)]
 pub struct Schemas {
-    registry: Option<Registry>,
+    /// The error is the problem of every body that needs it.
+    registry: Option<Result<Registry, String>>,
     files: BTreeMap<String, SchemaFile>,
 }
 
 impl Schemas {
-    /// Opens the files that the section names. It does not contact the registry.
+    /// Opens the files that the section names, and fails if one is unusable. It does not contact the registry.
     pub fn load(section: &SchemasSection) -> Result<Self, UnusableFile> {
+        let (schemas, unusable) = Self::open(section);
+        unusable.into_iter().next().map_or(Ok(schemas), Err)
+    }
+
+    /// As [`Self::load`], but an unusable file only keeps the bodies that need it from being decoded.
+    pub fn open(section: &SchemasSection) -> (Self, Vec<UnusableFile>) {
         let files: BTreeMap<_, _> = section.files().collect();
-        for file in files.values() {
-            file.read().map_err(|reason| ("schemas.files", file.to_string(), reason))?;
-        }
-        Ok(Self { registry: Registry::load(section)?, files })
+        let unusable = |file: &SchemaFile| Some(("schemas.files", file.to_string(), file.read().err()?));
+        let mut unusable = Vec::from_iter(files.values().filter_map(unusable));
+        let registry = Registry::load(section).map_err(|(key, value, reason)| {
+            let problem = format!("{key} is unusable; correct it and restart the broker: {reason}");
+            unusable.push((key, value, reason));
+            problem
+        });
+        (Self { registry: registry.transpose(), files }, unusable)
     }
 
     /// The file of the topic goes before the registry.
@@ -80,7 +91,8 @@ impl Schemas {
         }
         let Some((id, _)) = schema::split_header(body) else { return Decoded::default() };
         let schema = match &self.registry {
-            Some(registry) => registry.fetch(id).await,
+            Some(Ok(registry)) => registry.fetch(id).await,
+            Some(Err(problem)) => Err(problem.clone()),
             None => Err(NO_REGISTRY.to_owned()),
         };
         decode(format!("id {id}"), body, Framing::Confluent, move || schema).await

@@ -80,7 +80,7 @@ impl Schema {
 }
 
 /// `FILE.avsc`, `FILE.proto` for its first message, or `FILE.proto#package.Message`. Imports are relative to the
-/// directory of the file.
+/// directory of the file, or to the nearest directory above it that has them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaFile {
     path: PathBuf,
@@ -125,12 +125,25 @@ impl SchemaFile {
             if schema.references.contains_key(&name) {
                 continue;
             }
-            // The parser rejects an import that is absolute or has `..`.
-            let text = read_text(&self.path.with_file_name(&name))?;
+            let text = match self.find_import(&name) {
+                Some(path) => read_text(&path)?,
+                None if protobuf::is_built_in(&name) => continue,
+                None => {
+                    return Err(format!(
+                        "the import {name} is neither in the directory of {self} nor in one above it"
+                    ));
+                }
+            };
             wanted.extend(protobuf::imports(&text)?);
             schema.add_reference(name, text)?;
         }
         Ok(schema)
+    }
+
+    /// The parser rejects an import that is absolute or has `..`.
+    fn find_import(&self, name: &str) -> Option<PathBuf> {
+        let file = std::path::absolute(&self.path).ok()?;
+        file.ancestors().skip(1).map(|directory| directory.join(name)).find(|path| path.exists())
     }
 }
 

@@ -20,6 +20,7 @@ const PAYMENT: &str = r#"syntax = "proto3"; package shop;
     message Ping { string from = 1 [(confluent.field_meta) = { doc: "a" }]; map<string, Kind> kinds = 2; }
     message Payment { message Part { Money net_amount = 1; google.protobuf.Timestamp at = 2; } }"#;
 const A_PART: &[u8] = b"\x0a\x02\x08\x07\x12\x02\x08\x3c";
+const TYPED: &str = r#"{"@type":"shop.Payment.Part","#;
 const PART_JSON: &str = r#"{"net_amount":{"cents":7},"at":"1970-01-01T00:01:00Z"}"#;
 
 /// Responds to each path with its text if the caller is `reader:secret`.
@@ -76,7 +77,7 @@ async fn a_registry_provides_schemas_with_their_references() {
     for (id, payload, format, json) in [
         (1, [b"\x02", AN_ORDER, b"\0"].concat(), "avro", format!("[{ORDER_JSON}]")),
         (2, b"\0\x0a\x01a".to_vec(), "protobuf", r#"{"from":"a","kinds":{}}"#.to_owned()),
-        (2, [b"\x04\x02\0", A_PART].concat(), "protobuf", PART_JSON.to_owned()),
+        (2, [b"\x04\x02\0", A_PART].concat(), "protobuf", PART_JSON.replacen('{', TYPED, 1)),
         (3, b"[1.10]".to_vec(), "json", "[1.10]".to_owned()),
     ] {
         let expected = Decoded { format, schema: format!("id {id}"), json, problem: String::new() };
@@ -84,7 +85,7 @@ async fn a_registry_provides_schemas_with_their_references() {
     }
     let newer = schemas.decode("orders", &framed(2, b"\x04\x02\0\x0a\x02\x48\x01")).await;
     assert_eq!(newer.problem, "the schema lacks fields of the body: 9 of Money");
-    assert_eq!(newer.json, r#"{"net_amount":{"cents":0}}"#);
+    assert_eq!(newer.json, r#"{"@type":"shop.Payment.Part","net_amount":{"cents":0}}"#);
     assert_fails(&schemas.decode("orders", &framed(2, b"\x02\x0a")).await, "no message of the type");
     assert_eq!(schemas.decode("orders", b"plain text").await, Decoded::default());
 }

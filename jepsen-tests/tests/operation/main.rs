@@ -18,6 +18,7 @@ mod manual;
 mod mistakes;
 mod mqtt_clients;
 mod nodes;
+mod serializers;
 mod upgrade_plan;
 
 use std::time::{Duration, Instant};

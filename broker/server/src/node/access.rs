@@ -27,8 +27,13 @@ pub fn guard(config: &BrokerConfig) -> Result<Guard, InvalidValue> {
     guard.map_err(|(key, value, reason)| refused(key, &value, reason))
 }
 
-pub fn schemas(config: &BrokerConfig) -> Result<Schemas, InvalidValue> {
-    Schemas::load(&config.schemas).map_err(|(key, value, reason)| refused(key, &value, reason))
+/// Schemas only change how bodies are shown, so an unusable file does not keep the broker from starting.
+pub fn schemas(config: &BrokerConfig) -> Schemas {
+    let (schemas, unusable) = Schemas::open(&config.schemas);
+    for (key, file, reason) in unusable {
+        tracing::warn!(target: LOG_TARGET, key, file, reason, "a file is unusable, so some bodies cannot be decoded");
+    }
+    schemas
 }
 
 pub fn admission(config: &BrokerConfig, guard: &Arc<Guard>) -> Result<Arc<Admission>, AdmissionError> {
@@ -46,7 +51,7 @@ pub fn admission(config: &BrokerConfig, guard: &Arc<Guard>) -> Result<Arc<Admiss
 /// Opens the key and certificate files as a start would, and writes nothing. Returns warnings.
 pub fn check_files(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
     let guard = Arc::new(guard(config)?);
-    schemas(config)?;
+    Schemas::load(&config.schemas).map_err(|(key, value, reason)| refused(key, &value, reason))?;
     let admission = admission(config, &guard)?;
     admission.compare_lists_with(&config.storage.data_dir)?;
     let mut warnings = admission.warnings();

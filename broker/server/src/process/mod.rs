@@ -177,7 +177,7 @@ impl Broker {
         let mut first_administrator = access::first_administrator(&config, &guard)?;
         let peer_tls = PeerTls::load(&config.peer_tls)?;
         let admission = access::admission(&config, &guard)?;
-        let schemas = access::schemas(&config)?;
+        let schemas = access::schemas(&config);
         let front_config = front_config(&config)?;
         let archive = archive::Archive::open(&config.archive)?.map(Arc::new);
         let data_dir = DataDir::claim(&config.storage.data_dir, &config.cluster.name, config.node_id())?;

@@ -334,7 +334,9 @@ fn a_body_is_decoded_by_the_file_of_its_topic_or_returned_with_the_reason() {
         .unwrap();
     let closed = format!("http://127.0.0.1:{}", support::free_ports(1)[0]);
     let cluster = start_with(1, |config| {
-        config.schemas.files = vec![format!("orders={}", file.path().display())];
+        config.schemas.files = ["orders={}", "lost={}.deleted.avsc"]
+            .map(|entry| entry.replace("{}", &file.path().to_string_lossy()))
+            .to_vec();
         config.schemas.registry.clone_from(&closed);
     });
     let operator = Operator::at(&cluster, 0);
@@ -342,6 +344,7 @@ fn a_body_is_decoded_by_the_file_of_its_topic_or_returned_with_the_reason() {
         ("a", "orders", zlib(b"\x54").to_vec(), Encoding::Gzip, r#"{"id":42}"#, ""),
         ("b", "orders", b"\xff".to_vec(), Encoding::Identity, "", "cannot be decoded"),
         ("c", "other", b"\0\0\0\0\x01\x54".to_vec(), Encoding::Identity, "", "registry is unreachable"),
+        ("d", "lost", b"\x54".to_vec(), Encoding::Identity, "", "deleted.avsc"),
     ] {
         operator.send(topic, id, &body, encoding);
         let request =

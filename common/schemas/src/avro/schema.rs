@@ -1,46 +1,45 @@
-//! One Avro datum as JSON. A union is shown as its value, and bytes as Base64.
+//! Parses an Avro schema with its references.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 
-use serde_avro_fast::de::DeserializerState;
-use serde_avro_fast::schema::SchemaMut;
+use serde_avro_fast::schema::{RegularType, SchemaMut};
 use serde_json::Value;
 
-use crate::schema::{Framing, NAME_BYTES_MAX, Schema, name_too_long, split_header};
-use crate::{Decoded, json};
+use crate::schema::{NAME_BYTES_MAX, Schema, name_too_long};
 
 /// The fields of all records, with each field that is itself a record replaced by its own fields.
 const EXPANDED_FIELDS_MAX: usize = 100_000;
 
-pub(crate) fn decode(schema: &Schema, body: &[u8], framing: Framing) -> Result<Decoded, String> {
-    let parsed = parse(schema).map_err(|reason| format!("the schema is invalid: {reason}"))?;
-    let decoded = match (split_header(body), framing) {
-        (None, _) => datum(&parsed, body),
-        (Some((_, rest)), Framing::Confluent) => datum(&parsed, rest),
-        // A datum may begin with a zero byte too.
-        (Some((_, rest)), Framing::Unknown) => datum(&parsed, body).or_else(|_| datum(&parsed, rest)),
-    };
-    decoded.map_err(|reason| format!("the body cannot be decoded with the schema: {reason}"))
-}
-
-fn datum(schema: &serde_avro_fast::Schema, bytes: &[u8]) -> Result<Decoded, String> {
-    let mut state = DeserializerState::from_slice(bytes, schema);
-    let decoded = json::write(|out| serde_transcode::transcode(state.deserializer(), out))?;
-    match state.into_reader().bytes().count() {
-        0 => Ok(decoded),
-        left => Err(format!("{left} bytes follow the value")),
-    }
-}
-
-fn parse(schema: &Schema) -> Result<serde_avro_fast::Schema, String> {
-    let mut records = Records::default();
+pub(super) fn parse(schema: &Schema) -> Result<SchemaMut, String> {
+    let (mut records, mut texts) = (Records::default(), Vec::new());
     for text in schema.texts() {
-        records.add(&serde_json::from_str(text).map_err(|error| error.to_string())?, "")?;
+        let mut of = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        records.add(&of, "")?;
+        add_default_scales(&mut of);
+        texts.push(of.to_string());
     }
     records.check_expansion()?;
-    let parsed = SchemaMut::from_schemata(&schema.text, schema.references.values());
-    parsed.and_then(SchemaMut::freeze).map_err(|error| error.to_string())
+    let parsed = SchemaMut::from_schemata(&texts[0], &texts[1..]).map_err(|error| error.to_string())?;
+    let is_union = |key: &_| matches!(parsed[*key].type_, RegularType::Union(_));
+    let has_union = |of: &_| matches!(of, RegularType::Union(union) if union.variants.iter().any(is_union));
+    if parsed.nodes().iter().any(|node| has_union(&node.type_)) {
+        return Err("a union contains a union".to_owned());
+    }
+    Ok(parsed)
+}
+
+/// The scale of a decimal is optional, but the parser requires it.
+fn add_default_scales(of: &mut Value) {
+    match of {
+        Value::Array(items) => items.iter_mut().for_each(add_default_scales),
+        Value::Object(members) => {
+            if members.get("logicalType").is_some_and(|name| name == "decimal") {
+                members.entry("scale").or_insert(0.into());
+            }
+            members.values_mut().for_each(add_default_scales);
+        }
+        _ => {}
+    }
 }
 
 /// The types of the fields of each record, by full name. The parser follows every path through them to find cycles,
