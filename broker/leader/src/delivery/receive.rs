@@ -433,21 +433,9 @@ impl<'a> Poll<'a> {
         for (place, entry) in planned {
             let lease = granted.iter().find(|lease| (lease.queue, lease.offset) == *place);
             let Some(&lease) = lease else { continue };
-            let read = records.take_or_read(&self.delivery.kernel, *place, *entry).or_else(|error| {
-                // Its kept file may have been replaced while the leases were committed.
-                match self.delivery.kernel.state.locate_delivery(
-                    self.consumer_group.id,
-                    self.topic.id,
-                    place.0,
-                    place.1,
-                ) {
-                    Some(moved) if moved != *entry => read_record(&self.delivery.kernel, moved),
-                    _ => Err(error),
-                }
-            });
-            match read {
-                Ok(Some(stored)) => {
-                    messages.push(self.message(stored, lease, (0, Transmission::default()), *entry))
+            match self.read_leased(&mut records, *place, *entry) {
+                Ok(Some((stored, entry))) => {
+                    messages.push(self.message(stored, lease, (0, Transmission::default()), entry))
                 }
                 Ok(None) => {}
                 Err(error) => unreadable = Some(error),
@@ -457,6 +445,27 @@ impl<'a> Poll<'a> {
             _ if !messages.is_empty() => Ok(Look::Delivered(messages)),
             Some(error) => Err(error.into()),
             None => Ok(Look::Again),
+        }
+    }
+
+    /// The message, and the entry that it was read from. That differs from the planned one if its kept file was
+    /// replaced, or became readable again, while the leases were committed.
+    fn read_leased(
+        &self,
+        records: &mut Records,
+        (queue, offset): QueuePlace,
+        planned: IndexEntry,
+    ) -> Result<Option<(StoredMessage, IndexEntry)>, Refused> {
+        let kernel = &self.delivery.kernel;
+        let error = match records.take_or_read(kernel, (queue, offset), planned) {
+            Ok(stored) => return Ok(stored.map(|stored| (stored, planned))),
+            Err(error) => error,
+        };
+        match kernel.state.locate_delivery(self.consumer_group.id, self.topic.id, queue, offset) {
+            Some(current) if current != planned => {
+                Ok(read_record(kernel, current)?.map(|stored| (stored, current)))
+            }
+            _ => Err(error),
         }
     }
 

@@ -33,7 +33,7 @@ pub(crate) mod shared_entries;
 pub(crate) mod waiters;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use ledgermq_common::clock::Clock;
 use ledgermq_common::{GroupId, GroupName, NodeId};
@@ -74,6 +74,8 @@ pub(crate) struct Kernel {
     opened_batches: OpenedBatches,
     append_room: AppendRoom,
     has_noted_log_time: AtomicBool,
+    /// The second in which an unreadable message was last logged.
+    unreadable_logged_s: AtomicU64,
     raft_leadership: watch::Receiver<ledgermq_raft_store::Leadership>,
     leadership: watch::Receiver<Leadership>,
     /// True while a new group has to settle its feature level, before anything is served.
@@ -146,6 +148,7 @@ impl Kernel {
             opened_batches: OpenedBatches::default(),
             append_room: AppendRoom::default(),
             has_noted_log_time: AtomicBool::new(false),
+            unreadable_logged_s: AtomicU64::new(0),
             raft_leadership,
             leadership,
             begins,

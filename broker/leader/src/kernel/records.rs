@@ -12,9 +12,10 @@
 //! |---|---|
 //! | retention released the record after the caller found it in the index | `Ok(None)` |
 //! | its kept file was replaced some seconds ago | an error; a retry locates the record again |
-//! | the record is retained, and missing, corrupt or undecodable | an error, logged and counted here |
+//! | the record is retained, and missing, corrupt or undecodable | an error, counted here, and logged once per second |
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
@@ -309,10 +310,13 @@ pub(crate) fn checked(
 
 fn unreadable(kernel: &Kernel, at: PhysicalOffset, error: &dyn std::fmt::Display) -> Refused {
     kernel.metrics.message_unreadable();
-    tracing::error!(
-        target: LOG_TARGET, group = %kernel.name, %at, %error,
-        "a retained message cannot be read"
-    );
+    let second = kernel.now().get() / 1000;
+    if kernel.unreadable_logged_s.swap(second, Ordering::Relaxed) != second {
+        tracing::error!(
+            target: LOG_TARGET, group = %kernel.name, %at, %error,
+            "a retained message cannot be read"
+        );
+    }
     let (group, node) = (&kernel.name, kernel.node);
     let message = format!("node {node} cannot read the message at log offset {at} of group {group}: {error}");
     Refused::new(Code::InternalServerError, message)
