@@ -22,7 +22,7 @@ use crate::delayed::delayed_by;
 use crate::incomplete_copies::{admin, back_up, log_of, metric};
 use crate::kafka;
 use crate::repairs::flip_bit;
-use crate::support::client::{Pull, Receive, handle, id, message};
+use crate::support::client::{Pull, Receive, handle, id, message, system};
 use crate::support::{Client, Cluster, Node, PATIENCE, eventually};
 
 pub(crate) const TABLE: [&str; 3] = ["single", "b=1", "a=2"];
@@ -399,4 +399,43 @@ fn compaction_adds_no_messages_to_the_log_that_other_topics_share() {
     }
     assert!(log_end() - before < 20_000, "the log has grown by {} bytes", log_end() - before);
     assert!((500_000..700_000).contains(&metric(node, "ledgermq_kept_bytes")));
+}
+
+#[test]
+fn a_message_whose_file_is_readable_again_after_its_lease_keeps_its_store_time() {
+    let cluster = Cluster::start_with(1, |config| {
+        settings(config);
+        config.storage.scrub_interval_s = 0;
+    });
+    let (runtime, node) = (Runtime::new().expect("a runtime"), &cluster.nodes[0]);
+    compact_a_table(node, &runtime);
+    let hosted = node.hosted();
+    let (state, client) = (hosted.state(), runtime.block_on(Client::connect(&node.client_addr())));
+    eventually("the kept file", || {
+        (state.pending_seals() == 0 && !kept_files(node).is_empty()).then_some(())
+    });
+    let (file, store) = (kept_files(node).remove(0), state.kept_store().expect("kept files"));
+    let stored_at = |group: &str, batch| {
+        let (_, received) =
+            runtime.block_on(client.receive("table", group, Receive { batch, ..Receive::default() }));
+        Vec::from_iter(received.iter().map(|message| system(message).store_timestamp))
+    };
+    let expected = stored_at("control", 3);
+    assert_ne!(expected[0], expected[2], "the last message is later");
+
+    let mut groups = (0..).map(|number| format!("reader-{number}"));
+    // The repair must fall between the plan and the end of the commit. If it is too late, the receive fails.
+    let delivered = eventually("a receive that spans the repair", || {
+        let (group, failed_before) = (groups.next()?, store.failed_reads());
+        flip_bit(&file, 30);
+        std::thread::scope(|scope| {
+            let receive = scope.spawn(|| stored_at(&group, 1));
+            while store.failed_reads() == failed_before && !receive.is_finished() {
+                std::thread::yield_now();
+            }
+            flip_bit(&file, 30);
+            receive.join().expect("a response").pop().filter(|_| store.failed_reads() > failed_before)
+        })
+    });
+    assert_eq!(delivered, expected[0]);
 }
