@@ -147,6 +147,12 @@ impl Admin {
         pub fn set_consumer_group(SetConsumerGroupRequest) -> SetConsumerGroupResponse, "set consumer group";
         /// Returns the settings and members of a consumer group.
         pub fn show_consumer_group(ShowConsumerGroupRequest) -> ShowConsumerGroupResponse, "show consumer group";
+        /// Creates a consumer group, or changes its settings by key.
+        pub fn configure_consumer_group(ConfigureConsumerGroupRequest) -> ConsumerGroupConfig,
+            "configure consumer group";
+        /// Returns the settings of a consumer group by key.
+        pub fn show_consumer_group_config(ShowConsumerGroupConfigRequest) -> ConsumerGroupConfig,
+            "show consumer group config";
         /// Deletes the settings and offsets of a consumer group that has no members.
         pub fn delete_consumer_group(DeleteConsumerGroupRequest) -> DeleteConsumerGroupResponse,
             "delete consumer group";

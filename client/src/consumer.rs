@@ -202,8 +202,8 @@ impl SimpleConsumer {
         self.calls.release(&message.topic, &receipt_of(message)).await
     }
 
-    /// Adds these lite topics of `parent` to the subscription, so that [`Self::receive`] returns the messages that are
-    /// sent to them from now on. The cluster keeps the subscription while this consumer lives.
+    /// Adds these lite topics of `parent` to the subscription, so that [`Self::receive`] returns their messages, from
+    /// where the consumer group left them or from the oldest. The cluster keeps the subscription while this consumer lives.
     ///
     /// # Cancellation safety
     ///

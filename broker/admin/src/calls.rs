@@ -17,8 +17,8 @@ use crate::node::{BackupStream, DrainAction};
 use crate::on_call::{decode, purge, search, skip, tail};
 use crate::topics::{self, lite_topics, retention, spread, topic_config};
 use crate::{
-    AdminRequest, AdminService, Error, Result, audit, consumer_groups, cuts, messages, monitoring, mqtt,
-    nodes, quotas, roles, transactions, users,
+    AdminRequest, AdminService, Error, Result, audit, consumer_groups, cuts, group_config, messages,
+    monitoring, mqtt, nodes, quotas, roles, transactions, users,
 };
 
 /// Invokes `$consumer!` with one row for each unary call that clients make:
@@ -44,8 +44,11 @@ macro_rules! admin_calls {
         show_lite_topics(ShowLiteTopicsRequest) -> ShowLiteTopicsResponse { plain lite_topics::show }
         set_lite_topic(SetLiteTopicRequest) -> SetLiteTopicResponse { audited lite_topics::set }
 
-        set_consumer_group(SetConsumerGroupRequest) -> SetConsumerGroupResponse { audited consumer_groups::set }
+        set_consumer_group(SetConsumerGroupRequest) -> SetConsumerGroupResponse { audited group_config::set }
         show_consumer_group(ShowConsumerGroupRequest) -> ShowConsumerGroupResponse { plain consumer_groups::show }
+        configure_consumer_group(ConfigureConsumerGroupRequest) -> ConsumerGroupConfig
+            { audited group_config::configure }
+        show_consumer_group_config(ShowConsumerGroupConfigRequest) -> ConsumerGroupConfig { plain group_config::show }
         delete_consumer_group(DeleteConsumerGroupRequest) -> DeleteConsumerGroupResponse
             { audited consumer_groups::delete }
         list_consumer_groups(ListConsumerGroupsRequest) -> ListConsumerGroupsResponse

@@ -58,6 +58,7 @@ stable_codes! {
     DeadLetters "dead_letters",
     TopicPartlyDeleted "topic_partly_deleted",
     SettingInactive "setting_inactive",
+    GroupSettingInactive "group_setting_inactive",
     TimeJumped "time_jumped",
     UpgradePending "upgrade_pending",
     LeaderOutsideZone "leader_outside_zone",
@@ -113,6 +114,7 @@ impl Problem {
             Self::DeadLetters
             | Self::TopicPartlyDeleted
             | Self::SettingInactive
+            | Self::GroupSettingInactive
             | Self::TimeJumped
             | Self::UpgradePending
             | Self::LeaderOutsideZone

@@ -20,10 +20,6 @@ impl Change {
         authorize_settings(self, request).await
     }
 
-    pub async fn set_consumer_group(&self, request: wire::SetConsumerGroupRequest) -> Result<()> {
-        set(self, request).await.map(drop)
-    }
-
     /// A partition group of the same name stays.
     pub async fn delete_consumer_group(&self, name: &str) -> Result<()> {
         delete_with(self, wire::DeleteConsumerGroupRequest { name: name.to_owned(), only_ask: false }, false)
@@ -46,7 +42,10 @@ pub async fn set(
     Ok(wire::SetConsumerGroupResponse { consumer_group })
 }
 
-async fn authorize_settings(cluster: &Cluster, request: &wire::SetConsumerGroupRequest) -> Result<bool> {
+pub(crate) async fn authorize_settings(
+    cluster: &Cluster,
+    request: &wire::SetConsumerGroupRequest,
+) -> Result<bool> {
     let reconfigure = Intent::ReconfigureGroup(&request.name);
     if !cluster.only_creates(reconfigure) {
         return Ok(false);

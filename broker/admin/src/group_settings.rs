@@ -98,7 +98,7 @@ async fn settings_in(
     }
 }
 
-fn settings_of(shown: wire::ConsumerGroup) -> wire::SetConsumerGroupRequest {
+pub(crate) fn settings_of(shown: wire::ConsumerGroup) -> wire::SetConsumerGroupRequest {
     let (retry, attributes) = (shown.retry.unwrap_or_default(), shown.attributes.unwrap_or_default());
     wire::SetConsumerGroupRequest {
         name: shown.name,

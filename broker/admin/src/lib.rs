@@ -24,6 +24,7 @@ pub mod codes;
 mod consumer_groups;
 mod cuts;
 mod error;
+pub mod group_config;
 mod group_settings;
 mod kafka;
 mod lookup;

@@ -72,6 +72,8 @@ permissions! {
     SetLiteTopicRequest: |it| UpdateTopic(&it.topic);
 
     SetConsumerGroupRequest: |it| ConfigureGroup(&it.name);
+    ConfigureConsumerGroupRequest: |it| ConfigureGroup(&it.name);
+    ShowConsumerGroupConfigRequest: |it| InspectGroup(&it.name);
     DeleteConsumerGroupRequest: |it| DeleteGroup(&it.name);
     ShowConsumerGroupRequest: |it| InspectGroup(&it.name);
     ListConsumerGroupsRequest: |_| ListGroups;

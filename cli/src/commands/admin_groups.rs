@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use clap::{Subcommand, ValueEnum};
 use ledgermq_client::Admin;
-use ledgermq_common::rocketmq_names;
 use ledgermq_common::times::length_of;
+use ledgermq_common::{group_config, rocketmq_names};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::{retry_policy, set_consumer_group_request};
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use super::admin_kafka_groups;
 use super::admin_reset::reset;
 use super::admin_skip::{self, SkipArgs};
 use super::admin_stats::{self, GroupStatsArgs};
+use super::admin_topic_config::{key_and_value, settings_help};
 use super::time_args::length_ms;
 use crate::output;
 use crate::table::table;
@@ -21,8 +22,12 @@ use crate::table::table;
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// Create a consumer group, or update the specified settings.
+    #[command(after_long_help = settings_help(group_config::SETTINGS))]
     Set {
         name: String,
+        /// Settings by key; `KEY=` resets one to its default. `--help` lists the keys.
+        #[arg(value_name = "KEY=VALUE", value_parser = key_and_value)]
+        settings: Vec<(String, String)>,
         /// Maximum delivery attempts before a message is dead-lettered.
         #[arg(long)]
         max_attempts: Option<u32>,
@@ -60,11 +65,11 @@ pub enum GroupCommand {
         /// Maximum number of lite topics that one client can subscribe to (lite.sub.client.quota).
         #[arg(long)]
         lite_sub_client_quota: Option<u32>,
-        /// Reset the offset when a subscriber takes over an exclusive lite topic
+        /// Return to the oldest message when a subscriber takes over an exclusive lite topic
         /// (lite.sub.reset.offset.exclusive).
         #[arg(long, num_args = 0..=1, default_missing_value = "true")]
         lite_sub_reset_offset_exclusive: Option<bool>,
-        /// Reset the offset when the last subscriber of a lite topic unsubscribes
+        /// Return to the oldest message when the last subscriber of a lite topic unsubscribes
         /// (lite.sub.reset.offset.unsubscribe).
         #[arg(long, num_args = 0..=1, default_missing_value = "true")]
         lite_sub_reset_offset_unsubscribe: Option<bool>,
@@ -126,9 +131,10 @@ fn exponential(text: &str) -> Result<wire::ExponentialBackoff, String> {
 }
 
 pub async fn run(admin: &Admin, command: GroupCommand, yes: bool) -> anyhow::Result<(String, Value)> {
-    let shown = match command {
+    match command {
         GroupCommand::Set {
             name,
+            settings: by_key,
             max_attempts,
             backoff_ms,
             exponential_ms,
@@ -162,18 +168,51 @@ pub async fn run(admin: &Admin, command: GroupCommand, yes: bool) -> anyhow::Res
                 lite_reset_offset_unsubscribe: lite_sub_reset_offset_unsubscribe,
                 pops: None,
             };
-            admin.set_consumer_group(request).await?.consumer_group
+            if !by_key.is_empty() {
+                let (name, settings) = (request.name.clone(), by_key.into_iter().collect());
+                admin
+                    .configure_consumer_group(wire::ConfigureConsumerGroupRequest { name, settings })
+                    .await?;
+            }
+            let shown = admin.set_consumer_group(request).await?.consumer_group.unwrap_or_default();
+            Ok(with_config(admin, &shown).await)
         }
-        GroupCommand::Reset { name, topic, to } => return reset(admin, name, topic, &to, yes).await,
-        GroupCommand::Skip(arguments) => return admin_skip::run(admin, arguments, yes).await,
-        GroupCommand::Delete { name } => return delete(admin, name, yes).await,
-        GroupCommand::List { max } => return list(admin, max).await,
-        GroupCommand::Stats(arguments) => return admin_stats::groups(admin, arguments).await,
-        GroupCommand::Lag { name, topic } => return admin_stats::lag(admin, name, topic).await,
-        GroupCommand::Backlog { name, topic } => return admin_stats::backlog(admin, name, topic).await,
-        GroupCommand::Show { name } => return show(admin, name).await,
+        GroupCommand::Reset { name, topic, to } => reset(admin, name, topic, &to, yes).await,
+        GroupCommand::Skip(arguments) => admin_skip::run(admin, arguments, yes).await,
+        GroupCommand::Delete { name } => delete(admin, name, yes).await,
+        GroupCommand::List { max } => list(admin, max).await,
+        GroupCommand::Stats(arguments) => admin_stats::groups(admin, arguments).await,
+        GroupCommand::Lag { name, topic } => admin_stats::lag(admin, name, topic).await,
+        GroupCommand::Backlog { name, topic } => admin_stats::backlog(admin, name, topic).await,
+        GroupCommand::Show { name } => show(admin, name).await,
+    }
+}
+
+/// [`settings`], followed by those that only have keys. A broker of an earlier release does not have that call.
+async fn with_config(admin: &Admin, shown: &wire::ConsumerGroup) -> (String, Value) {
+    let (mut text, mut value) = settings(shown);
+    let request = wire::ShowConsumerGroupConfigRequest { name: shown.name.clone() };
+    let config =
+        if shown.exists { admin.show_consumer_group_config(request).await } else { Ok(Default::default()) };
+    let groups = match config {
+        Ok(config) => config.groups,
+        Err(error) => return (format!("{text}\nsettings by key are not available: {error}"), value),
     };
-    Ok(settings(&shown.unwrap_or_default()))
+    let is_uniform = groups
+        .windows(2)
+        .all(|pair| (&pair[0].settings, &pair[0].inactive) == (&pair[1].settings, &pair[1].inactive));
+    for of in groups.iter().take(if is_uniform { 1 } else { groups.len() }) {
+        let place = if is_uniform { String::new() } else { format!(" in {}", of.group) };
+        for (heading, values) in [("settings", &of.settings), ("inactive until set again", &of.inactive)] {
+            let listed = Vec::from_iter(values.iter().map(|(key, value)| format!("{key}={value}")));
+            if !listed.is_empty() {
+                text += &format!("\n{heading}{place}: {}", listed.join(", "));
+            }
+        }
+    }
+    let of_group = |of: &wire::consumer_group_config::Group| json!({ "group": of.group, "settings": of.settings, "inactive": of.inactive });
+    value["config"] = groups.iter().map(of_group).collect();
+    (text, value)
 }
 
 /// RocketMQ clients and Kafka clients may each have a group of this name.
@@ -184,7 +223,7 @@ async fn show(admin: &Admin, name: String) -> anyhow::Result<(String, Value)> {
         let request = wire::ShowConsumerGroupRequest { name: name.clone(), with_members: true };
         shown = admin.show_consumer_group(request).await?.consumer_group.unwrap_or_default();
     }
-    let (text, mut value) = settings(&shown);
+    let (text, mut value) = with_config(admin, &shown).await;
     Ok(match of_kafka {
         None => (text, value),
         Some((kafka_text, kafka)) if shown.exists => {

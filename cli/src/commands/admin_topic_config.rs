@@ -12,7 +12,7 @@ use super::admin_retention::{self, Retention};
 use crate::table::table;
 
 #[derive(Debug, Args)]
-#[command(after_long_help = settings_help())]
+#[command(after_long_help = settings_help(SETTINGS))]
 pub struct SetArgs {
     /// The name of the topic.
     name: String,
@@ -28,12 +28,12 @@ pub struct SetArgs {
 }
 
 /// The broker validates the setting, because it may know keys that this program does not.
-fn key_and_value(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn key_and_value(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, or KEY= to reset the setting")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
-fn settings_help() -> String {
+pub(super) fn settings_help(settings: &[Setting]) -> String {
     let row = |Setting { key, kind, default, effect, description }: &Setting| {
         let default = if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
         let note = match effect {
@@ -43,7 +43,7 @@ fn settings_help() -> String {
         };
         format!("\n  {key}: {kind}{default}{note}\n          {description}")
     };
-    format!("Settings:{}", SETTINGS.iter().map(row).collect::<String>())
+    format!("Settings:{}", settings.iter().map(row).collect::<String>())
 }
 
 /// The retention that the settings choose, unless it is unlimited or invalid. The last value of a key counts.

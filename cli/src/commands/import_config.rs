@@ -83,7 +83,7 @@ async fn apply(plan: &Plan, admin: Option<&Admin>, remoting: Option<&Cluster>) -
     };
     let mut topics = table(&["topic", "type", "queues", "result"]);
     for topic in &plan.topics {
-        let Topic { create, read_queues, write_queues, perm } = topic;
+        let Topic { create, read_queues, write_queues, perm, .. } = topic;
         let mut result = match admin {
             Some(admin) => shown(create_topic(admin, topic).await),
             None => "would be created".to_owned(),
@@ -160,17 +160,17 @@ fn print_remainder(plan: &Plan) -> anyhow::Result<()> {
 
 async fn create_topic(admin: &Admin, topic: &Topic) -> anyhow::Result<&'static str> {
     let created = admin.create_topic(topic.create.clone()).await?.created;
+    let mut settings = topic.settings.clone();
     if topic.is_restricted() {
-        let configure = wire::ConfigureTopicRequest {
-            name: topic.create.name.clone(),
-            groups: Vec::new(),
-            settings: [
-                READ_QUEUES.to(topic.read_queues),
-                WRITE_QUEUES.to(topic.write_queues),
-                PERM.to(topic.perm),
-            ]
-            .into(),
-        };
+        settings.extend([
+            READ_QUEUES.to(topic.read_queues),
+            WRITE_QUEUES.to(topic.write_queues),
+            PERM.to(topic.perm),
+        ]);
+    }
+    if !settings.is_empty() {
+        let configure =
+            wire::ConfigureTopicRequest { name: topic.create.name.clone(), groups: Vec::new(), settings };
         admin.configure_topic(configure).await?;
     }
     Ok(if created { "created" } else { "already exists" })
@@ -178,6 +178,10 @@ async fn create_topic(admin: &Admin, topic: &Topic) -> anyhow::Result<&'static s
 
 async fn set_group(admin: &Admin, remoting: Option<&Cluster>, group: &Group) -> anyhow::Result<&'static str> {
     admin.set_consumer_group(group.settings.clone()).await?;
+    if !group.attributes.is_empty() {
+        let (name, settings) = (group.settings.name.clone(), group.attributes.clone());
+        admin.configure_consumer_group(wire::ConfigureConsumerGroupRequest { name, settings }).await?;
+    }
     if let Some(cluster) = remoting {
         group.set_switches(cluster).await?;
     }

@@ -34,7 +34,7 @@ pub struct ReceiveArgs {
     /// 'eu' AND amount > 10".
     #[arg(long, conflicts_with = "filter")]
     sql: Option<String>,
-    /// Subscribe to this lite topic, starting with messages sent from now on. The topic must be of type lite.
+    /// Subscribe to this lite topic, where the group left it or at its oldest message. The topic must be of type lite.
     /// May be repeated.
     #[arg(long = "lite-topic", value_name = "LITE TOPIC")]
     lite_topics: Vec<String>,

@@ -106,6 +106,8 @@ rows! {
 
     set_consumer_group &[("Group:made", "Create,Update")], SetConsumerGroupRequest { name: made(), max_attempts: 3 };
     show_consumer_group &[("Group:made", "Get")], ShowConsumerGroupRequest { name: made() };
+    configure_consumer_group &[("Group:made", "Create,Update")], ConfigureConsumerGroupRequest { name: made() };
+    show_consumer_group_config &[("Group:made", "Get")], ShowConsumerGroupConfigRequest { name: made() };
     list_consumer_groups &[("Group:*", "List")], ListConsumerGroupsRequest {};
     list_partition_groups &[("Group:*", "List")], ListPartitionGroupsRequest {};
     show_partition_group &[("Group:made", "Get")], ShowPartitionGroupRequest { name: made() };

@@ -290,6 +290,12 @@ rows! {
     BROKER CONSUME_MESSAGE_DIRECTLY &[("Group:remade", "Update")], OF_TOOL, "";
     BROKER INVOKE_BROKER_TO_RESET_OFFSET &[("Group:remade", "Update")], OF_TOOL, "";
     BROKER CLONE_GROUP_OFFSET &[("Group:shipping", "Get"), ("Group:remade", "Update")], OF_TOOL, "";
+    BROKER GET_BROKER_LITE_INFO LOOK_AT_CLUSTER, &[], "";
+    BROKER GET_PARENT_TOPIC_INFO &[("Topic:orders", "Get")], OF_TOOL, "";
+    BROKER GET_LITE_TOPIC_INFO &[("Topic:orders", "Get")], &[("parentTopic", "orders"), ("liteTopic", "a")], "";
+    BROKER GET_LITE_CLIENT_INFO &[("Group:remade", "Get")], OF_TOOL, "";
+    BROKER GET_LITE_GROUP_INFO &[("Group:remade", "Get")], OF_TOOL, "";
+    BROKER TRIGGER_LITE_DISPATCH &[("Group:remade", "Get")], OF_TOOL, "";
     BROKER DELETE_SUBSCRIPTIONGROUP &[("Group:remade", "Delete")], OF_TOOL, "";
     BROKER GET_ALL_SUBSCRIPTIONGROUP_CONFIG &[("Group:*", "List")], &[], "";
     BROKER GET_BROKER_CONSUME_STATS &[("Group:*", "List")], &[], "";

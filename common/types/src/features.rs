@@ -139,6 +139,16 @@ pub const MOVED_PINS: FeatureLevel = FeatureLevel::new(5);
 /// The state records how messages ended, and a skip ends exactly the messages that it names.
 pub const MESSAGE_ENDS: FeatureLevel = FeatureLevel::new(5);
 
+/// A subscription moves its group within a lite topic, and a group can read a whole parent
+/// (`broker/state/src/delivery/lite_parents.rs`).
+pub const LITE_POSITIONS: FeatureLevel = FeatureLevel::new(5);
+
+/// The options of a consumer group say where it starts (`common/types/src/group_config.rs`).
+pub const GROUP_STARTS: FeatureLevel = FeatureLevel::new(5);
+
+/// A leader reports offsets from which tools compute the true lag (`broker/leader/src/offsets/progress.rs`).
+pub const PROGRESS_BY_LAG: FeatureLevel = FeatureLevel::new(5);
+
 /// The log time can go back after a wrong clock has moved it ahead (`broker/state/src/kernel/time.rs`).
 pub const TIME_REWIND: FeatureLevel = FeatureLevel::new(5);
 

@@ -12,6 +12,7 @@ pub mod crash;
 pub mod delay_levels;
 pub mod devices;
 pub mod features;
+pub mod group_config;
 pub mod group_options;
 pub mod headers;
 pub mod ids;

@@ -81,6 +81,9 @@ pub enum MessageType {
 }
 
 impl MessageType {
+    /// What the route of a topic of type MIXED lists, as in RocketMQ. It takes messages with a priority too.
+    pub const OF_MIXED_TOPICS: [Self; 4] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction];
+
     pub const fn number(self) -> u8 {
         self as u8
     }

@@ -12,7 +12,7 @@ use crate::limits::{RETENTION_S_MAX, TOPIC_QUEUES_MAX};
 use crate::message::MessageType;
 use crate::names::excerpt;
 use Effect::{Derived, Enforced, Stored};
-use Kind::{Choice, Limit, Number, Ratio, Text};
+use Kind::{Choice, Limit, Number, Ratio, Text, Time};
 
 macro_rules! settings {
     ($($name:ident: $key:literal, $kind:expr, $default:literal, $effect:expr, $description:literal;)*) => {
@@ -24,13 +24,14 @@ macro_rules! settings {
         pub const SETTINGS: &[Setting] = &[$($name),*];
     };
 }
+pub(crate) use settings;
 
 // NAME: key, valid values, default, effect, description. Keys are stored, so a released key never changes.
 settings! {
     MESSAGE_TYPE: "message.type",
         Choice(&["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED", "UNSPECIFIED"]),
         "NORMAL", Enforced(TOPIC_CONFIG),
-        "The message type that the topic accepts, in all broker groups. MIXED and UNSPECIFIED mean NORMAL.";
+        "The message type that the topic accepts, in all broker groups. UNSPECIFIED means NORMAL. MIXED is a NORMAL topic that takes every type except LITE.";
     MIXED: "mixed", BOOLEAN, "false", Derived,
         "Whether the topic also accepts delayed and transactional messages. A RocketMQ 4 producer turns it on.";
     READ_QUEUES: "read.queues", Number(0, TOPIC_QUEUES_MAX as i64), "", Enforced(TOPIC_CONFIG),
@@ -163,9 +164,11 @@ pub enum Kind {
     Ratio,
     /// Printable ASCII of up to this many bytes.
     Text(usize),
+    /// Unix ms, or `now`.
+    Time,
 }
 
-const BOOLEAN: Kind = Choice(&["true", "false"]);
+pub(crate) const BOOLEAN: Kind = Choice(&["true", "false"]);
 const NUMBER_BYTES_MAX: usize = 20;
 const INT_MAX: i64 = i32::MAX as i64;
 
@@ -180,7 +183,7 @@ pub enum Effect {
 }
 
 impl Kind {
-    fn accepts(self, value: &str) -> bool {
+    pub(crate) fn accepts(self, value: &str) -> bool {
         let number = value.parse::<i64>().ok().filter(|_| value.len() <= NUMBER_BYTES_MAX);
         match self {
             Number(min, max) => number.is_some_and(|number| (min..=max).contains(&number)),
@@ -190,6 +193,7 @@ impl Kind {
                 value.len() <= NUMBER_BYTES_MAX
                     && value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio))
             }
+            Time => value == "now" || number.is_some_and(|number| number >= 0),
             Text(max) => value.len() <= max && value.bytes().all(|byte| (b' '..=b'~').contains(&byte)),
         }
     }
@@ -203,6 +207,7 @@ impl std::fmt::Display for Kind {
             Limit(max) => write!(out, "a number within 1..={max}, or -1 for no limit"),
             Choice(names) => out.write_str(&names.join(" or ")),
             Ratio => out.write_str("a number from 0 to 1"),
+            Time => out.write_str("now, or a Unix time in milliseconds"),
             Text(max) => write!(out, "ASCII text of up to {max} bytes"),
         }
     }
@@ -309,6 +314,11 @@ impl TopicConfig {
     /// Whether only the latest message of each key has to be kept.
     pub fn is_compacted(&self) -> bool {
         self.get(&CLEANUP_POLICY).is_some_and(|policy| !policy.eq_ignore_ascii_case("delete"))
+    }
+
+    /// Whether a topic that is stored as NORMAL has the type MIXED. A compacted one takes only normal messages.
+    pub fn has_mixed_type(&self) -> bool {
+        self.get(&MESSAGE_TYPE) == Some("MIXED") && !self.is_compacted()
     }
 
     /// Whether the retention time and the size limit of the log apply to the topic.

@@ -23,7 +23,7 @@ const ADMIN: &str = "
     topics
     kafka mqtt
     consumer_groups messages nodes transactions
-    audit
+    audit group_config
     users
     monitoring quotas roles
     on_call

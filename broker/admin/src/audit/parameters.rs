@@ -66,6 +66,7 @@ audited! {
         "lite_reset_offset_unsubscribe": it.lite_reset_offset_unsubscribe,
         "pops": it.pops,
     };
+    ConfigureConsumerGroupRequest: |it| { "name": it.name, "settings": it.settings };
     DeleteConsumerGroupRequest: |it| { "name": it.name, "only_ask": given(it.only_ask) };
     RedriveDeadLettersRequest: |it| { "consumer_group": it.consumer_group, "group": it.group, "offsets": it.offsets };
     ResetOffsetsRequest: |it| {

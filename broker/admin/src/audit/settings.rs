@@ -74,9 +74,12 @@ async fn of_consumer_group(cluster: &Cluster, name: &str) -> Result<Fields> {
             ("broadcast_disabled", of.broadcast_disabled),
             ("retries_disabled", of.retries_disabled),
             ("notifications_disabled", of.notifications_disabled),
+            ("lite_wildcard", of.is_wildcard),
         ];
         let set = switches.into_iter().filter(|(_, is_set)| *is_set);
         settings.extend(set.map(|(key, _)| setting(&format!("{key} in {broker_group}"), true)));
+        settings
+            .extend((of.start_ms > 0).then(|| setting(&format!("start_ms in {broker_group}"), of.start_ms)));
     }
     if let Some(of) = group.attributes {
         settings.extend(fields(json!({

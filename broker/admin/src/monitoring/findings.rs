@@ -280,6 +280,12 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
             format!("Topic {topic} has {detail}, which was set while it had no effect, and stays inactive."),
             format!("To have it delete messages, run `ledgermq admin topic set {topic_argument} {detail}` at feature level 4."),
         ),
+        Problem::GroupSettingInactive => (
+            format!("Consumer group {consumer_group} has {detail}, which was set while it had no effect, and stays inactive."),
+            format!(
+                "To have it take effect, run `ledgermq admin group set {group_argument} {detail}`. To remove it, omit the value."
+            ),
+        ),
         Problem::UpgradePending => (
             format!("All members of broker group {group} support feature level {count}, which is not enabled yet."),
             format!("When you no longer need to downgrade, run `ledgermq admin cluster upgrade {group}`."),

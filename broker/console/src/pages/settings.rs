@@ -85,6 +85,7 @@ pub async fn edit(page: &Page) -> Result<Reply> {
         Kind::Number(min, max) => (&[][..], format!("{min} … {max}")),
         Kind::Limit(max) => (&[][..], format!("1 … {max} | -1")),
         Kind::Ratio => (&[][..], "0 … 1".to_owned()),
+        Kind::Time => (&[][..], "now, 0 …".to_owned()),
         Kind::Text(max) => (&[][..], format!("ASCII, ≤ {max} B")),
     };
     let hint =
@@ -160,7 +161,9 @@ fn meaning(language: Language, setting: &Setting) -> &'static str {
 fn chinese(setting: &Setting) -> Option<&'static str> {
     Some(match setting.key {
         _ if setting.effect == Effect::Stored => "为兼容 RocketMQ 或 Kafka 而保存，不产生效果。",
-        "message.type" => "主题接受的消息类型，作用于所有 Broker 组。MIXED 和 UNSPECIFIED 等同于 NORMAL。",
+        "message.type" => {
+            "主题接受的消息类型，作用于所有 Broker 组。UNSPECIFIED 等同于 NORMAL。MIXED 是接受除 LITE 外所有类型的 NORMAL 主题。"
+        }
         "mixed" => "主题是否同时接受定时消息和事务消息。RocketMQ 4 生产者会开启此项。",
         "read.queues" => "读队列数，默认为全部队列。其余队列中的消息会保留，但不可见。",
         "write.queues" => "写队列数，默认为全部队列。对于顺序主题，作用于所有 Broker 组。",

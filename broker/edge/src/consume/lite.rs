@@ -13,9 +13,9 @@
 //! A poll of a simple consumer goes to every broker group, as any does ([`super::fan_out`]).
 
 use futures_util::future::join_all;
-use ledgermq_common::TopicName;
 use ledgermq_common::limits::LITE_SUBSCRIPTIONS_PER_CLIENT_MAX;
 use ledgermq_common::message::MessageType;
+use ledgermq_common::{GroupName, TopicName};
 
 use super::Consumer;
 use crate::metadata::topics::{HostedTopic, place_lite};
@@ -39,6 +39,17 @@ impl Consumer {
         self.sync_lite_topics(context, &sync).await?;
         additions.done(sync.action, sync.lite_topics);
         Ok(())
+    }
+
+    /// The broker group that stores a lite topic.
+    pub async fn lite_home(
+        &self,
+        context: &CallContext,
+        parent: &str,
+        name: &str,
+    ) -> Result<GroupName, Refused> {
+        let parent = TopicName::parse(parent).map_err(Invalid::Topic)?;
+        Ok(place_lite(&self.metadata.locate_every(context, &parent).await?, name).0.group.clone())
     }
 
     async fn sync_lite_topics(&self, context: &CallContext, sync: &SyncLite) -> Result<(), Refused> {

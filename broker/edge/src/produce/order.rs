@@ -25,7 +25,7 @@ use super::Producer;
 use crate::metadata::topics::{HostedTopic, is_consistent, place_lite, placed_by};
 use crate::policy::admission::Admitted;
 use crate::request::validate::Invalid;
-use crate::request::{CallContext, Code, Purpose, Question, Refused, Stored, answer_by};
+use crate::request::{CallContext, Code, Purpose, Question, Refused, Stored, TopicDescription, answer_by};
 
 /// Between two attempts while no generation is served: a growth is a few commits.
 pub(crate) const MOVED_PAUSE: Duration = Duration::from_millis(10);
@@ -173,7 +173,9 @@ fn newest(hosted: &[HostedTopic]) -> Result<(u32, Arc<QueueLayout>), Refused> {
     if let Some(newest) = placements.max_by_key(|placement| placement.generation) {
         return Ok((newest.generation, Arc::clone(&newest.layout)));
     }
-    let all = hosted.iter().map(|hosted| (hosted.group.clone(), hosted.description.queues.max(1)));
+    // A MIXED topic has no generations, so its closed queues are still there.
+    let queues = |of: &TopicDescription| if of.has_mixed_type() { of.write_queues() } else { of.queues };
+    let all = hosted.iter().map(|hosted| (hosted.group.clone(), queues(&hosted.description).max(1)));
     let layout = QueueLayout::new(all).map_err(|error| {
         Refused::new(
             Code::InternalServerError,

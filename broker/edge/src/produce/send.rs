@@ -36,6 +36,10 @@ impl Producer {
         let first = messages.first().ok_or(Invalid::NoMessages)?;
         let topic = first.topic.clone();
         let (carriers, accepted) = self.metadata.carrier(context, &topic, &first.id, first.queue).await?;
+        let accepted = match first.message_type {
+            sent if sent != accepted && Box::pin(self.also_takes(context, &topic, sent)).await? => sent,
+            _ => accepted,
+        };
         validate::message_type_fits(&topic, accepted, messages.iter())?;
         // Boxed, so that an ordinary send does not allocate and copy the room for the others.
         let stored = match accepted {
@@ -54,6 +58,17 @@ impl Producer {
         };
         admitted.stored();
         Ok(stored)
+    }
+
+    /// Whether the topic has the type MIXED, which takes this type too.
+    async fn also_takes(
+        &self,
+        context: &CallContext,
+        topic: &TopicName,
+        sent: MessageType,
+    ) -> Result<bool, Refused> {
+        let hosted = self.metadata.locate(context, topic).await?;
+        Ok(sent != MessageType::Lite && hosted.iter().any(|of| of.description.has_mixed_type()))
     }
 
     pub(super) async fn send_by_id(

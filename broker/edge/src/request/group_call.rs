@@ -189,6 +189,8 @@ pub struct SyncLite {
     /// 0 where the client gave none.
     pub version: u64,
     pub start: LiteStart,
+    /// `start` also applies to a consumer group that has read the lite topic before.
+    pub moves: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -200,17 +202,17 @@ pub enum LiteAction {
     RemoveAll,
 }
 
-/// Where a consumer group begins that has never read a lite topic.
+/// Where a subscription to a lite topic begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LiteStart {
-    /// At the last message.
-    Last,
+    /// Where the consumer group was, or where a new one starts.
+    #[default]
+    Resume,
     Min,
     /// Behind what is there.
-    #[default]
     Max,
     Offset(u64),
-    /// So many messages before the end.
+    /// So many messages before the position of the consumer group, or before the end if it has none.
     Tail(u64),
     /// At the first message stored then or later.
     At(UnixMillis),
@@ -400,12 +402,25 @@ impl TopicDescription {
         self.stamp.as_ref().map_or(self.created.get(), |stamp| stamp.epoch)
     }
 
+    pub fn has_mixed_type(&self) -> bool {
+        self.message_type == MessageType::Normal && self.config.has_mixed_type()
+    }
+
+    /// The message types that its route lists.
+    pub fn accepted_types(&self) -> &[MessageType] {
+        if self.has_mixed_type() {
+            &MessageType::OF_MIXED_TOPICS
+        } else {
+            std::slice::from_ref(&self.message_type)
+        }
+    }
+
     pub fn takes_halves(&self) -> bool {
-        self.message_type == MessageType::Transaction || self.is_mixed
+        self.message_type == MessageType::Transaction || self.is_mixed || self.has_mixed_type()
     }
 
     pub fn takes_delayed(&self) -> bool {
-        self.message_type == MessageType::Delay || self.is_mixed
+        self.message_type == MessageType::Delay || self.is_mixed || self.has_mixed_type()
     }
 }
 

@@ -133,6 +133,8 @@ pub struct ReceiveOptions {
     pub with_details: bool,
     /// Each message goes to another call, so a leader that must keep an order returns none. It needs feature level 4.
     pub is_joined: bool,
+    /// The client has said that it is no lite consumer, so it reads a parent of lite topics as a whole.
+    pub is_ordinary: bool,
 }
 
 /// Messages of one queue from an offset on, without leases.

@@ -1,13 +1,16 @@
 //! The options of RocketMQ's subscription groups, on the leader: setting, listing and enforcing them.
 
-use ledgermq_common::limits::GROUP_DISPLAYED_BYTES_MAX;
+use ledgermq_admin::group_config::describe;
+use ledgermq_common::features;
 use ledgermq_edge::request::consumption::{self, GroupOptionsPage, ListGroupOptions};
 use ledgermq_edge::request::{Code, GroupResponse, Refused};
-use ledgermq_state::{ConsumerGroupId, ConsumerGroupView, SetGroupOptions, Typed};
+use ledgermq_proto::admin as wire;
+use ledgermq_state::{ConsumerGroupId, ConsumerGroupView, GroupAttributes, SetGroupOptions, Typed};
 
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
+use crate::kernel::levels::require_level;
 
 const GROUPS_PER_PAGE_MAX: usize = 256;
 
@@ -15,15 +18,16 @@ pub(crate) async fn set(
     kernel: &Kernel,
     asked: &consumption::SetGroupOptions,
 ) -> Result<GroupResponse, Ended> {
-    let (name, bytes) = (asked.consumer_group.as_str(), asked.options.displayed.len());
-    if bytes > GROUP_DISPLAYED_BYTES_MAX {
-        let message = format!(
-            "the configuration of consumer group {name} has {bytes} bytes; the limit is \
-             {GROUP_DISPLAYED_BYTES_MAX}: set fewer attributes"
-        );
-        return Err(Refused::new(Code::BadRequest, message).into());
+    let (name, options) = (asked.consumer_group.as_str(), asked.options.clone());
+    options
+        .check_size()
+        .map_err(|why| Refused::new(Code::BadRequest, format!("consumer group {name}: {why}")))?;
+    if options.start_ms > 0 {
+        require_level(kernel, features::GROUP_STARTS, "consumer group setting start.time")?;
     }
-    let options = asked.options.clone();
+    if options.is_wildcard {
+        require_level(kernel, features::LITE_POSITIONS, "consumer group setting lite.sub.wildcard")?;
+    }
     barrier(kernel).await?;
     let group = kernel.state.consumer_group(name).ok_or_else(|| {
         Refused::new(Code::ConsumerGroupNotFound, format!("consumer group \"{name}\" does not exist"))
@@ -50,6 +54,29 @@ pub(crate) async fn list(kernel: &Kernel, asked: &ListGroupOptions) -> Result<Gr
     let named = |(id, options)| Some((state.consumer_group_by_id(id)?.name, options));
     let groups = found.into_iter().filter_map(named).collect();
     Ok(GroupResponse::GroupOptions(GroupOptionsPage { groups, next }))
+}
+
+pub(crate) fn shown(attributes: GroupAttributes) -> wire::GroupAttributes {
+    wire::GroupAttributes {
+        priority_factor: u32::from(attributes.priority_factor),
+        lite_bind_topic: attributes.bind_topic,
+        lite_exclusive: attributes.exclusive,
+        lite_client_quota: attributes.client_quota,
+        lite_reset_offset_exclusive: attributes.reset_when_taken_over,
+        lite_reset_offset_unsubscribe: attributes.reset_on_unsubscribe,
+    }
+}
+
+/// Each consumer group with each `key=value` that is stored and has no effect.
+pub(crate) fn inactive_settings(kernel: &Kernel) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for (id, options) in kernel.state.groups_with_options(ConsumerGroupId(0), usize::MAX) {
+        let Some(group) = kernel.state.consumer_group_by_id(id) else { continue };
+        let attributes = Some(shown(kernel.state.group_attributes(id)));
+        let inactive = describe(&wire::ConsumerGroup { attributes, ..Default::default() }, &options).inactive;
+        found.extend(inactive.into_iter().map(|(key, value)| (group.name.clone(), format!("{key}={value}"))));
+    }
+    found
 }
 
 /// Rejects a pull or receive that the options of the group forbid.

@@ -5,6 +5,7 @@
 //! | the topic is not of type LITE, or the consumer group is bound to another topic | BAD_REQUEST |
 //! | one more lite topic than [`LITE_TOPICS_MAX`](ledgermq_common::limits::LITE_TOPICS_MAX) | LITE_TOPIC_QUOTA_EXCEEDED |
 //! | more subscriptions than the client or the broker group may have | LITE_SUBSCRIPTION_QUOTA_EXCEEDED |
+//! | a wildcard group subscribes by name | BAD_REQUEST |
 //! | a handle of another lite topic than the request names | ILLEGAL_LITE_TOPIC |
 //!
 //! In memory, and lost with leadership: which clients were told that a lite topic was taken from them.
@@ -15,15 +16,16 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use hashbrown::HashMap;
-use ledgermq_common::{QueueId, ReceiptHandle};
+use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::{QueueId, ReceiptHandle, features};
 use ledgermq_edge::request::{
     self as asked, AwaitTakenLite, CallContext, Code, GroupResponse, Refused, SyncLite, TakenLite,
     topic_not_found,
 };
 use ledgermq_state as state;
 use ledgermq_state::{
-    ClientHash, ConsumerGroupId, ExpireLite, LiteAction, LiteStart, MessageType, ReleaseClient, TopicId,
-    TopicView, Typed,
+    ClientHash, ConsumerGroupId, ExpireLite, LiteAction, LiteStart, MessageType, ReadLiteParent,
+    ReleaseClient, TopicId, TopicView, Typed,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -89,11 +91,19 @@ pub(crate) async fn sync(
     let consumer_group = delivery.consumers.consumer_group_or_create(&sync.consumer_group).await?;
     let client = ClientHash::of(&context.client_id);
     delivery.consumers.liveness().record_heartbeat(client);
-    let lite_topics = sync
-        .lite_topics
-        .iter()
-        .map(|name| (name.clone(), start(&delivery.kernel, topic.id, name, sync.start)))
-        .collect();
+    let kernel = &delivery.kernel;
+    let is_wildcard = kernel.state.group_options(consumer_group.id).is_wildcard;
+    if is_wildcard && sync.action == asked::LiteAction::Add && !sync.lite_topics.is_empty() {
+        let why = format!(
+            "consumer group {} reads all lite topics, because lite.sub.wildcard is true; it cannot subscribe by name",
+            consumer_group.name
+        );
+        return Err(Refused::new(Code::BadRequest, why).into());
+    }
+    let names = if is_wildcard { &[][..] } else { &sync.lite_topics[..] };
+    let default = kernel.state.group_start(consumer_group.id);
+    let lite_topics =
+        names.iter().map(|name| (name.clone(), start(kernel, topic.id, name, sync.start, default))).collect();
     let command = state::SyncLite {
         consumer_group: consumer_group.id,
         topic: topic.id,
@@ -107,8 +117,13 @@ pub(crate) async fn sync(
         },
         lite_topics,
     };
-    match delivery.kernel.propose(Typed::SyncLite(command).encode(delivery.kernel.now())).await? {
+    let moves = sync.moves && kernel.state.feature_level() >= features::LITE_POSITIONS;
+    let command = if moves { Typed::SeekLite(command) } else { Typed::SyncLite(command) };
+    match kernel.propose(command.encode(kernel.now())).await? {
         Ok(synced) => {
+            if !is_wildcard && kernel.state.reads_parent(consumer_group.id, topic.id) {
+                read_parent(kernel, consumer_group.id, &topic, false).await?;
+            }
             if synced.added + synced.removed > 0 {
                 delivery.takeover_notices.forget(consumer_group.id, &context.client_id);
             }
@@ -118,10 +133,30 @@ pub(crate) async fn sync(
     }
 }
 
-/// Where a consumer group begins that has never read the lite topic.
-fn start(kernel: &Kernel, topic: TopicId, name: &str, start: asked::LiteStart) -> LiteStart {
-    match start {
-        asked::LiteStart::Last => LiteStart::Last,
+/// Makes a consumer group read all lite topics of a parent, or ends that.
+pub(super) async fn read_parent(
+    kernel: &Kernel,
+    group: ConsumerGroupId,
+    topic: &TopicView,
+    reads: bool,
+) -> Result<(), Ended> {
+    let command = Typed::ReadLiteParent(ReadLiteParent { consumer_group: group, topic: topic.id, reads });
+    let answer = kernel.propose(command.encode(kernel.now())).await?;
+    answer.map(drop).map_err(|refusal| refused(refusal, &topic.name).into())
+}
+
+/// `default` is the start time of the consumer group.
+fn start(
+    kernel: &Kernel,
+    topic: TopicId,
+    name: &str,
+    asked: asked::LiteStart,
+    default: Option<UnixMillis>,
+) -> LiteStart {
+    match asked {
+        asked::LiteStart::Resume => {
+            default.map_or(LiteStart::Min, |at| start(kernel, topic, name, asked::LiteStart::At(at), None))
+        }
         asked::LiteStart::Min => LiteStart::Min,
         asked::LiteStart::Max => LiteStart::Max,
         asked::LiteStart::Offset(offset) => LiteStart::Offset(offset),
@@ -129,7 +164,8 @@ fn start(kernel: &Kernel, topic: TopicId, name: &str, start: asked::LiteStart) -
         asked::LiteStart::At(at) => {
             let queue = kernel.state.lite_queue(topic, name);
             let offset = queue.and_then(|queue| kernel.state.offset_at(topic, queue, at));
-            offset.map_or(LiteStart::Max, |offset| LiteStart::Offset(offset.get()))
+            // It has no message yet, so whatever arrives before the entry is applied is later.
+            offset.map_or(LiteStart::Min, |offset| LiteStart::Offset(offset.get()))
         }
     }
 }

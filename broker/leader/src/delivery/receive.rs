@@ -62,6 +62,7 @@ use crate::kernel::long_poll::{self, LongPoll, Wakeup as _};
 use crate::kernel::records::{letter_at, message_bytes, read_record};
 use crate::kernel::waiters::{PollingFull, Selection, Waiter};
 use crate::kernel::{Kernel, shared_entries};
+use crate::offsets::new_groups;
 use crate::topics::topic_config;
 
 /// Bodies of one answer together; a single message may be larger. The answer may travel from the
@@ -82,6 +83,8 @@ struct Poll<'a> {
     client: ClientHash,
     wanted: Wanted,
     is_lite: bool,
+    /// It reads all lite topics of the topic.
+    reads_parent: bool,
     /// Some entries may be those of dead letters, which do not have the size of their messages.
     has_letters: bool,
     /// A client reads lite topics by name, whatever others of its group read.
@@ -130,7 +133,10 @@ async fn take(
     }
     if !is_lite {
         mode::take_leases(&delivery.coordinator, &consumer_group, client, ends).await?;
+        new_groups::start_at_its_time(&delivery.kernel, consumer_group.id, &topic).await?;
     }
+    let reads_parent = is_lite
+        && Box::pin(lite::reads_parent(&delivery.kernel, &consumer_group, &topic, client, request)).await?;
     // A client reads lite topics by name, not by content.
     let wanted = if is_lite { Wanted::of(&Filter::All) } else { Wanted::of(&request.filter) };
     let key = (consumer_group.id, topic.id);
@@ -160,6 +166,7 @@ async fn take(
         client,
         wanted,
         is_lite,
+        reads_parent,
         has_letters: false,
         membership,
         waiter: None,
@@ -309,6 +316,7 @@ impl<'a> Poll<'a> {
     fn register(&mut self) -> Result<Arc<Waiter>, PollingFull> {
         let (topic, group, waiters) = (self.topic.id, self.consumer_group.id, &self.delivery.kernel.waiters);
         let waiter = match &self.membership {
+            None if self.reads_parent => waiters.register(topic, group, None, Selection::Lite)?,
             None => waiters.register_lite(topic, group, self.client)?,
             Some(membership) => {
                 let selection = Selection::Receive {

@@ -32,6 +32,7 @@ use ledgermq_state::{
 
 use super::HostedGroup;
 use crate::access::{pages, quotas, roles, users};
+use crate::consumers::group_options;
 use crate::coordinator::members;
 use crate::delivery::dead_letters::{self, ReadLetter};
 use crate::growth::{self, undrained};
@@ -80,6 +81,8 @@ pub(super) fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::ReadKvConfig(_)
         | Operation::ShowLiteTopics(_)
         | Operation::ShowProgress(_)
+        | Operation::ShowProgressByLag(_)
+        | Operation::InspectLite(_)
         | Operation::ListAudit(_)
         | Operation::ListQuotas(_)
         | Operation::PreviewReset(_) => true,
@@ -254,6 +257,12 @@ pub(super) async fn execute(
             Answered::ConsumerGroups(list_consumer_groups(hosted, request))
         }
         Operation::ShowProgress(request) => Answered::Progress(progress::show(&hosted.offsets, request)),
+        Operation::ShowProgressByLag(request) => {
+            Answered::Progress(progress::show_by_lag(&hosted.offsets, request))
+        }
+        Operation::InspectLite(request) => {
+            Answered::LiteInspection(inspect::lite::inspect(&hosted.inspector, request).await?)
+        }
         Operation::Directory(of) => Answered::Directory(directory::execute(&hosted.kernel, of).await?),
         Operation::Catalog(of) => {
             Answered::Catalog(directory::catalog::execute(&hosted.directory, of).await?)
@@ -485,20 +494,12 @@ fn show_consumer_group(hosted: &HostedGroup, name: &ConsumerGroupName) -> wire::
         }
     };
     let retry = wire::RetryPolicy { max_attempts: settings.attempts_max, backoff: Some(backoff) };
-    let attributes = wire::GroupAttributes {
-        priority_factor: u32::from(attributes.priority_factor),
-        lite_bind_topic: attributes.bind_topic,
-        lite_exclusive: attributes.exclusive,
-        lite_client_quota: attributes.client_quota,
-        lite_reset_offset_exclusive: attributes.reset_when_taken_over,
-        lite_reset_offset_unsubscribe: attributes.reset_on_unsubscribe,
-    };
     wire::ConsumerGroup {
         name: name.to_string(),
         fifo: settings.fifo,
         retry: Some(retry),
         exists,
-        attributes: Some(attributes),
+        attributes: Some(group_options::shown(attributes)),
         conflicts,
         differing_topics,
         pops,

@@ -10,6 +10,7 @@ use ledgermq_proto::admin::{Finding, Inspected};
 use ledgermq_state::{ConsumerGroupId, TopicId};
 
 use super::{Inspector, expiry, partition_history, ranking, stats};
+use crate::consumers::group_options;
 use crate::kernel::Kernel;
 
 /// Of each code; those with the greatest counts.
@@ -78,6 +79,13 @@ pub(super) fn check(inspector: &Inspector) -> Inspected {
         |(id, limit)| {
             let (topic, detail) = (state.topic_by_id(id)?.name, format!("{}={limit}", RETENTION_BYTES.key));
             Some(Finding { topic, detail, ..Problem::SettingInactive.finding() })
+        },
+    )));
+    findings.extend(greatest(group_options::inactive_settings(&inspector.kernel).into_iter().map(
+        |(consumer_group, detail)| Finding {
+            consumer_group,
+            detail,
+            ..Problem::GroupSettingInactive.finding()
         },
     )));
     findings.extend(greatest(state.partly_deleted_topics().into_iter().map(|(topic, groups)| Finding {

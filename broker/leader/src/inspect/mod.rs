@@ -15,6 +15,7 @@
 mod expiry;
 mod health;
 mod history;
+pub(crate) mod lite;
 mod losses;
 mod messages;
 mod partition_history;

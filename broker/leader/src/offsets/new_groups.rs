@@ -9,10 +9,10 @@ use std::sync::LazyLock;
 use ledgermq_common::{QueueId, QueueOffset};
 use ledgermq_edge::request::GroupResponse;
 use ledgermq_edge::request::consumption::InitOffsets;
-use ledgermq_state::{GroupMode, ResetProgress, TopicId};
+use ledgermq_state::{ConsumerGroupId, GroupMode, ResetProgress, TopicId, TopicView};
 
 use super::Offsets;
-use super::pull::propose_reset;
+use super::pull::{at_time, propose_reset};
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
@@ -40,6 +40,22 @@ pub(super) fn is_cold(kernel: &Kernel, topic: TopicId, queue: QueueId) -> bool {
     })
 }
 
+/// Positions a group that has a start time before its first receive from a topic.
+pub(crate) async fn start_at_its_time(
+    kernel: &Kernel,
+    group: ConsumerGroupId,
+    topic: &TopicView,
+) -> Result<(), Ended> {
+    let Some(at) = kernel.state.group_start(group) else { return Ok(()) };
+    let queues = || (0..topic.settings.queues).map(QueueId);
+    if queues().any(|queue| kernel.state.group_offset(group, topic.id, queue).is_some()) {
+        return Ok(());
+    }
+    let starts = queues().map(|queue| Ok((queue, at_time(kernel, topic, queue, at)?)));
+    let starts = starts.collect::<Result<_, Ended>>()?;
+    Box::pin(propose_reset(kernel, topic, group, starts, ResetProgress::START)).await.map(drop)
+}
+
 /// Positions all queues at the first POP of a group, so that no later POP takes the group for a new one. With
 /// `initMode` MAX, RocketMQ delivers the last message of a queue that does not start at 0.
 pub(crate) async fn init_offsets(offsets: &Offsets, start: &InitOffsets) -> Result<GroupResponse, Ended> {
@@ -53,6 +69,7 @@ pub(crate) async fn init_offsets(offsets: &Offsets, start: &InitOffsets) -> Resu
         return Ok(GroupResponse::Done);
     }
     let mut queues = Vec::new();
+    let start_time = offsets.kernel.state.group_start(group.id);
     for (queue, range) in
         (0u32..).map(QueueId).zip(offsets.kernel.state.stable_ranges(topic.id).unwrap_or_default())
     {
@@ -60,7 +77,11 @@ pub(crate) async fn init_offsets(offsets: &Offsets, start: &InitOffsets) -> Resu
             return Ok(GroupResponse::Done);
         }
         let skips = start.from_end && (range.start > 0 || is_cold(&offsets.kernel, topic.id, queue));
-        queues.push((queue, QueueOffset(if skips { range.end.saturating_sub(1) } else { range.start })));
+        let offset = match start_time {
+            Some(at) => at_time(&offsets.kernel, &topic, queue, at)?,
+            None => QueueOffset(if skips { range.end.saturating_sub(1) } else { range.start }),
+        };
+        queues.push((queue, offset));
     }
     propose_reset(&offsets.kernel, &topic, group.id, queues, ResetProgress::START).await?;
     Ok(GroupResponse::Done)

@@ -1,14 +1,15 @@
 //! Where consumer groups are in the queues that they read, for administrators.
 //!
 //! The difference of both offsets, over all queues of a topic, is what `lag` counts for a group that consumes
-//! by offsets. One that consumes by leases may have consumed messages behind its offset.
+//! by offsets. One that consumes by leases may have consumed messages behind its offset, which [`show_by_lag`]
+//! accounts for.
 
 use std::collections::BTreeSet;
 
 use hashbrown::HashMap;
 use ledgermq_common::{QueueId, QueueOffset, ResetMark};
 use ledgermq_proto::admin as wire;
-use ledgermq_state::{ConsumerGroupId, ConsumerGroupView, TopicId, TopicView};
+use ledgermq_state::{ConsumerGroupId, ConsumerGroupView, GroupMode, TopicId, TopicView};
 use parking_lot::Mutex;
 
 use super::Offsets;
@@ -65,6 +66,33 @@ pub(crate) fn show(offsets: &Offsets, request: &wire::ShowProgress) -> wire::Pro
         }
         for topic in topics {
             page.queues.extend(of_topic(offsets, &group, &topic));
+        }
+    }
+    page
+}
+
+/// As [`show`], for tools that subtract the offset from the end. The first queue of a parent stands for the lite topics
+/// that the group reads.
+pub(crate) fn show_by_lag(offsets: &Offsets, request: &wire::ShowProgress) -> wire::ProgressPage {
+    let (state, mut page) = (&offsets.kernel.state, show(offsets, request));
+    let is_of_one = |one: &wire::QueueProgress, next: &wire::QueueProgress| {
+        (&one.consumer_group, &one.topic) == (&next.consumer_group, &next.topic)
+    };
+    for queues in page.queues.chunk_by_mut(is_of_one) {
+        let named = state.consumer_group(&queues[0].consumer_group).zip(state.topic(&queues[0].topic));
+        let Some((group, topic)) = named.filter(|(group, _)| state.group_mode(group.id) == GroupMode::Leases)
+        else {
+            continue;
+        };
+        for lag in state.queue_lags(Some(group.id), topic.id, offsets.kernel.now()) {
+            let consumed = lag.range.end.saturating_sub(lag.messages());
+            match queues.get_mut(lag.queue.get() as usize) {
+                Some(at) => (at.end, at.offset) = (lag.range.end, consumed),
+                None => {
+                    (queues[0].end, queues[0].offset) =
+                        (queues[0].end + lag.range.end, queues[0].offset + consumed)
+                }
+            }
         }
     }
     page

@@ -40,11 +40,14 @@ use crate::kernel::Kernel;
 use crate::kernel::delivered::{self, DeliveryInfo, delivered};
 use crate::kernel::errors::{Ended, refused};
 use crate::kernel::leadership::barrier;
+use crate::kernel::levels::require_level;
 use crate::kernel::long_poll::{self, LongPoll};
 use crate::kernel::records::{message_bytes, read_record};
 use crate::topics::topic_config;
 
 /// Bodies of one answer together; a single message may be larger.
+/// Only lite topics are that many. Eight entries move all that a broker group can have.
+const QUEUES_PER_RESET_MAX: usize = 262_144;
 const PULL_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Entries looked at for one answer.
 const PULL_SCAN_ENTRIES_MAX: u32 = 4_096;
@@ -345,9 +348,15 @@ pub(crate) async fn reset(
     let topic = topic_of(&offsets.kernel, topic)?;
     let consumer_group = offsets.consumers.consumer_group_or_create(consumer_group).await?;
     barrier(&offsets.kernel).await?;
-    let queues =
-        targets(&offsets.kernel, &topic, to)?.into_iter().map(|(queue, at, _)| (queue, at)).collect();
-    propose_reset(&offsets.kernel, &topic, consumer_group.id, queues, id).await
+    let targets = targets(&offsets.kernel, Some(consumer_group.id), &topic, to)?;
+    let (mut moved, mut id) = (0, id);
+    for part in targets.chunks(QUEUES_PER_RESET_MAX) {
+        let queues = part.iter().map(|(queue, at, _)| (*queue, *at)).collect();
+        moved += propose_reset(&offsets.kernel, &topic, consumer_group.id, queues, id).await?;
+        // Each part has an id of its own, and a reset without one stays without.
+        id = ResetId(id.0.rotate_left(7));
+    }
+    Ok(moved)
 }
 
 /// What the same reset would do.
@@ -360,7 +369,7 @@ pub(crate) fn preview_reset(
     let topic = topic_of(kernel, topic)?;
     let consumer_group = kernel.state.consumer_group(consumer_group.as_str());
     let mut preview = wire::ResetPreview::default();
-    for (queue, at, range) in targets(kernel, &topic, to)? {
+    for (queue, at, range) in targets(kernel, consumer_group.as_ref().map(|group| group.id), &topic, to)? {
         let at = QueueOffset(at.get().clamp(range.start, range.end));
         preview.queues += 1;
         preview.ready += range.end - at.get();
@@ -375,6 +384,7 @@ pub(crate) fn preview_reset(
 /// The queues that are moved, each with where to and what it holds.
 fn targets(
     kernel: &Kernel,
+    group: Option<ConsumerGroupId>,
     topic: &TopicView,
     to: ResetTo,
 ) -> Result<Vec<(QueueId, QueueOffset, Range<u64>)>, Refused> {
@@ -385,6 +395,21 @@ fn targets(
             ResetTo::Beginning => QueueOffset(range.start),
             ResetTo::End => stable_end(kernel, topic, queue)?,
             ResetTo::At(at) => at_time(kernel, topic, queue, at)?,
+            ResetTo::Offset(of, offset) if of == queue => offset,
+            ResetTo::Offset(..) => continue,
+        };
+        queues.push((queue, offset, range));
+    }
+    for (queue, range) in
+        group.map(|group| kernel.state.lite_topics_read(group, topic.id)).unwrap_or_default()
+    {
+        require_level(kernel, features::LITE_POSITIONS, "a reset in lite topics")?;
+        let offset = match to {
+            ResetTo::Beginning => QueueOffset(range.start),
+            ResetTo::End => QueueOffset(range.end),
+            ResetTo::At(at) => {
+                kernel.state.offset_at(topic.id, queue, at).unwrap_or(QueueOffset(range.start))
+            }
             ResetTo::Offset(of, offset) if of == queue => offset,
             ResetTo::Offset(..) => continue,
         };
@@ -437,7 +462,7 @@ fn stable_end(kernel: &Kernel, topic: &TopicView, queue: QueueId) -> Result<Queu
     Ok(QueueOffset(bounds.stable_end))
 }
 
-fn at_time(
+pub(super) fn at_time(
     kernel: &Kernel,
     topic: &TopicView,
     queue: QueueId,

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | topic unknown, creation by first use off, or a batch: the edge makes topics in all broker groups, not the leader in one | TOPIC_NOT_FOUND |
 //! | message type is not the topic's, or none that a batch takes | MESSAGE_PROPERTY_CONFLICT_WITH_TYPE |
-//! | the same from a producer that chooses its queue, into any topic but one of type LITE | stored; with the first delayed or half message the topic is marked ([`several_types`]) |
+//! | the same from a producer that chooses its queue, into any topic but one of type LITE; any but a lite message into a topic of type MIXED | stored; with the first delayed or half message the topic is marked ([`several_types`]) |
 //! | topic not writable | FORBIDDEN |
 //! | another generation of the queues of a topic with order is served, or the edge only asks for repeats | a repeat gets its first answer; any other is moved, nothing is stored |
 //! | the topic is compacted, and the edge has not chosen the queue by the key because it does not know that yet | the same |
@@ -188,7 +188,7 @@ async fn several_types(kernel: &Kernel, topic: TopicView, send: &SendRequest) ->
         let is_mixable = matches!(message.message_type, MessageType::Delay | MessageType::Transaction);
         is_mixable && !topic.takes(message.message_type)
     };
-    let is_widened = is_chosen
+    let is_widened = (is_chosen || topic.has_mixed_type())
         && send.messages.iter().any(of_other_type)
         && !topic.config.is_compacted()
         && topic.settings.message_type.may_mix(kernel.state.feature_level())

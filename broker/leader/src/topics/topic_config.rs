@@ -5,6 +5,7 @@
 //! | a send whose queue the server chooses | the topic has no write permission or no write queue | FORBIDDEN |
 //! | a send whose producer chose the queue | the queue is beyond both counts | FORBIDDEN |
 //! | a receive or a pull | the topic or the broker group has no read permission | FORBIDDEN |
+//! | a pull or a POP | the topic has the type LITE | FORBIDDEN |
 //! | a pull | the queue is beyond the read count | BAD_REQUEST |
 //!
 //! As in RocketMQ, a producer that chooses the queue is closed out by its route alone. Its route is up to 30 s old,
@@ -66,8 +67,20 @@ pub(crate) fn check_receive(name: &str, config: &TopicConfig, revoked_perm: u8) 
     Err(Refused::new(Code::Forbidden, why))
 }
 
+pub(crate) fn lite_parent_has_no_queues(topic: &TopicView) -> Refused {
+    let why = format!(
+        "topic {} has the type LITE, so its messages are in lite topics and not in its queues; receive them over gRPC \
+         or HTTP",
+        topic.name
+    );
+    Refused::new(Code::Forbidden, why)
+}
+
 /// Reads the configuration again, because a long poll may have begun before a change.
 pub(crate) fn check_pull(kernel: &Kernel, topic: &TopicView, queue: QueueId) -> Result<(), Refused> {
+    if topic.settings.message_type == MessageType::Lite {
+        return Err(lite_parent_has_no_queues(topic));
+    }
     let config = kernel.state.topic_config(topic.id);
     check_receive(&topic.name, &config, kernel.state.revoked_perm())?;
     match config.number::<u32>(&READ_QUEUES) {

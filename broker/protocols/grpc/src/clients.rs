@@ -21,6 +21,8 @@ use crate::{Front, validate};
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct ConsumerSettings {
     pub is_push: bool,
+    /// Its settings name a type of consumer that cannot subscribe to lite topics.
+    pub is_ordinary: bool,
     /// The duration of its long polls.
     pub await_duration: Option<Duration>,
 }

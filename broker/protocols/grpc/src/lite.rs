@@ -3,7 +3,7 @@
 //! The Python SDK's way of adding a lite topic is understood as it was meant, see [`put_together`].
 
 use ledgermq_edge::request::wire::protobuf::{lite_action, lite_start, ok};
-use ledgermq_edge::request::{CallContext, Code, LiteAction, Refused, SyncLite};
+use ledgermq_edge::request::{CallContext, Code, LiteAction, LiteStart, Refused, SyncLite};
 use ledgermq_proto::rocketmq::{SyncLiteSubscriptionRequest, SyncLiteSubscriptionResponse};
 
 use crate::sdk_rules::SdkRules as _;
@@ -28,7 +28,9 @@ impl Front {
             Refused::new(Code::BadRequest, format!("version is {version}; it must not be negative"))
         })?;
         let start = lite_start(request.offset_option);
-        let sync = SyncLite { consumer_group, topic, action, lite_topics, version, start };
+        // SDKs repeat their full list every 30 s.
+        let moves = action == LiteAction::Add && start != LiteStart::Resume;
+        let sync = SyncLite { consumer_group, topic, action, lite_topics, version, start, moves };
         self.edge.consumer().sync_lite(&context, sync).await?;
         Ok(SyncLiteSubscriptionResponse { status: Some(ok()) })
     }

@@ -23,7 +23,7 @@ use ledgermq_edge::request::validate::attempt_id;
 use ledgermq_edge::request::wire::digests::add_body_digests;
 use ledgermq_edge::request::wire::protobuf::{no_new_message, ok, timestamp, write_shown};
 use ledgermq_edge::request::{
-    Arrival, CallContext, ClientLanguage, Delivered, ReceiveRequest, Received, Refused,
+    Arrival, CallContext, ClientLanguage, Delivered, ReceiveOptions, ReceiveRequest, Received, Refused,
 };
 use ledgermq_proto::BROKER_GROUP_TRAILER;
 use ledgermq_proto::rocketmq::receive_message_response::Content;
@@ -117,7 +117,10 @@ impl Front {
             attempt_id: attempt_id(request.attempt_id.as_deref())?,
             topic,
             poll_until,
-            options: Default::default(),
+            options: ReceiveOptions {
+                is_ordinary: self.consumer_settings(context).is_ordinary,
+                ..Default::default()
+            },
         })
     }
 

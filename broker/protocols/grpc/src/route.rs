@@ -213,7 +213,7 @@ fn message_queue(
         id,
         permission: permission.into(),
         broker: Some(Broker { name: hosted.group.as_str().to_owned(), id: 0, endpoints: Some(endpoints) }),
-        accept_message_types: vec![hosted.description.message_type.number().into()],
+        accept_message_types: of.accepted_types().iter().map(|accepted| accepted.number().into()).collect(),
     }
 }
 

@@ -18,6 +18,7 @@
 //! | Go | counts a poll of a push consumer that brought "no new message" as under way for ever, and `GracefulStop` waits for it | OK without messages |
 //! | Go | repeats a refused change of that time for ever, and the message keeps its place in the cache | OK where no repeat could help |
 //! | Python | repeats a send at once, also on a connection whose end gRPC has still to notice | six attempts; others three |
+//! | Rust | LedgerMQ's SDK subscribes to lite topics with a simple consumer, perhaps after its first receive | such a consumer never reads a whole parent by default |
 //! | Python | spells a lite topic that is added: sends its letters, each as a name | the letters put together |
 //! | C++ | reads only zlib under the name gzip, and hands the application an empty body for real gzip | such a body decompressed |
 //! | Rust | panics on a code it does not know | a known code of the same class |
@@ -46,6 +47,7 @@ pub(crate) trait SdkRules {
     fn loses_count_of_empty_polls(self) -> bool;
     fn repeats_refused_waits_for_ever(self) -> bool;
     fn spells_lite_topics(self) -> bool;
+    fn subscribes_to_lite_topics_as_simple_consumer(self) -> bool;
     fn reads_only_zlib(self) -> bool;
     /// `code`, or one that the SDK knows.
     fn known_code(self, code: Code) -> Code;
@@ -105,6 +107,10 @@ impl SdkRules for ClientLanguage {
 
     fn repeats_refused_waits_for_ever(self) -> bool {
         self == Go
+    }
+
+    fn subscribes_to_lite_topics_as_simple_consumer(self) -> bool {
+        self == Self::Rust
     }
 
     fn spells_lite_topics(self) -> bool {

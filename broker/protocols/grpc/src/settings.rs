@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
 use ledgermq_common::limits::{LITE_TOPIC_BYTES_MAX, LONG_POLLING_MS_MAX, RECEIVE_BATCH_MESSAGES_MAX};
-use ledgermq_common::remoting_fields::system_property;
+use ledgermq_common::remoting_fields::{CHECK_TIMES, system_property};
 use ledgermq_common::{ConsumerGroupName, TopicName};
 use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::request::transactions::CHECKS_PER_ANSWER_MAX;
@@ -46,6 +46,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::clients::ConsumerSettings;
 use crate::clients::is_push;
 use crate::sdk_rules::SdkRules as _;
 use crate::status::refused_status;
@@ -138,6 +139,14 @@ impl Front {
                     }
                     if is_lite(settings.client_type()) {
                         channel.add_role(Role::LiteConsumer);
+                    } else if matches!(
+                        settings.client_type(),
+                        ClientType::PushConsumer | ClientType::SimpleConsumer
+                    ) && !context.language.subscribes_to_lite_topics_as_simple_consumer()
+                    {
+                        self.edge
+                            .sessions()
+                            .attach(&context, |of: &mut ConsumerSettings| of.is_ordinary = true);
                     }
                     let reply =
                         TelemetryCommand { status: Some(ok()), command: Some(Command::Settings(settings)) };
@@ -272,8 +281,10 @@ impl Sink for Telemetry {
                 {
                     return false;
                 }
+                let mut message = write_shown(check.message.clone());
+                message.user_properties.insert(CHECK_TIMES.to_owned(), check.number.to_string());
                 Command::RecoverOrphanedTransactionCommand(RecoverOrphanedTransactionCommand {
-                    message: Some(write_shown(check.message.clone())),
+                    message: Some(message),
                     transaction_id: check.id.encode(),
                 })
             }

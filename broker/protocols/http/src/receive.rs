@@ -180,7 +180,8 @@ impl Subscription {
             action: LiteAction::Add,
             lite_topics: self.lite_topics.clone(),
             version: 0,
-            start: LiteStart::Min,
+            start: LiteStart::Resume,
+            moves: false,
         };
         Ok(edge.consumer().sync_lite(context, sync).await?)
     }

@@ -225,6 +225,11 @@ pub(crate) fn intents<'r>(request: &'r Frame, said: &'r Said) -> Vec<Intent<'r>>
         request::GET_CONSUME_STATS
         | request::GET_CONSUMER_CONNECTION_LIST
         | request::GET_CONSUMER_RUNNING_INFO => Intent::InspectGroup(group),
+        request::GET_PARENT_TOPIC_INFO => Intent::InspectTopic(topic),
+        request::GET_LITE_TOPIC_INFO => Intent::InspectTopic(field("parentTopic")),
+        request::GET_LITE_CLIENT_INFO | request::GET_LITE_GROUP_INFO | request::TRIGGER_LITE_DISPATCH => {
+            Intent::InspectGroup(field("group"))
+        }
         request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG
         | request::GET_ALL_CONSUMER_OFFSET
         | request::GET_BROKER_CONSUME_STATS => Intent::ListGroups,
@@ -238,6 +243,7 @@ pub(crate) fn intents<'r>(request: &'r Frame, said: &'r Said) -> Vec<Intent<'r>>
         }
         request::GET_BROKER_CLUSTER_INFO
         | request::GET_BROKER_RUNTIME_INFO
+        | request::GET_BROKER_LITE_INFO
         | request::VIEW_BROKER_STATS_DATA
         | request::GET_BROKER_CONFIG
         | request::GET_NAMESRV_CONFIG

@@ -214,7 +214,13 @@ async fn receive(
         filter: filter(connection, asked)?,
         attempt_id: validate::attempt_id(asked.attempt_id.as_deref()).map_err(Refused::from)?,
         poll_until: Instant::now() + wait,
-        options: ReceiveOptions { queue, in_queue_order, with_details: true, is_joined: false },
+        options: ReceiveOptions {
+            queue,
+            in_queue_order,
+            with_details: true,
+            is_joined: false,
+            is_ordinary: true,
+        },
     };
     let mut reader = connection.reader();
     if wait.is_zero() {

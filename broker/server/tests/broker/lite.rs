@@ -5,18 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ledgermq_broker::config::GroupEntry;
-use ledgermq_proto::admin::{CreateTopicRequest, SetConsumerGroupRequest, ShowLiteTopicsRequest};
+use ledgermq_proto::admin::reset_offsets_request::To;
+use ledgermq_proto::admin::{
+    CreateTopicRequest, ResetOffsetsRequest, SetConsumerGroupRequest, ShowLiteTopicsRequest,
+};
+use ledgermq_proto::rocketmq::offset_option::{OffsetType, Policy};
 use ledgermq_proto::rocketmq::settings::PubSub;
 use ledgermq_proto::rocketmq::telemetry_command::Command;
 use ledgermq_proto::rocketmq::{
     AckMessageEntry, AckMessageRequest, ChangeInvisibleDurationRequest, ClientType, Code,
-    LiteSubscriptionAction, Message, MessageType, QueryAssignmentRequest, Settings, Subscription,
-    SyncLiteSubscriptionRequest, TelemetryCommand,
+    LiteSubscriptionAction, Message, MessageType, OffsetOption, QueryAssignmentRequest, Settings,
+    Subscription, SyncLiteSubscriptionRequest, TelemetryCommand,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::support::client::{Receive, code, handle, id, message, resource, system};
+use crate::support::client::{Pull, Receive, code, handle, id, message, resource, system};
 use crate::support::{Client, Cluster, PATIENCE, admin, stop};
 
 fn short() -> Receive {
@@ -30,7 +34,7 @@ pub(crate) fn lite(lite_topic: &str, id: &str) -> Message {
 }
 
 /// Nodes with two groups, and a topic in both.
-async fn start(nodes: usize, name: &str, message_type: MessageType) -> Cluster {
+pub(crate) async fn start(nodes: usize, name: &str, message_type: MessageType) -> Cluster {
     let start = move || {
         Cluster::start_with(nodes, |config| {
             let mut second: GroupEntry = config.groups[0].clone();
@@ -54,7 +58,7 @@ async fn sync(client: &Client, action: LiteSubscriptionAction, names: &[&str]) -
     sync_for(client, "agents", "rooms", action, names).await
 }
 
-async fn sync_for(
+pub(crate) async fn sync_for(
     client: &Client,
     group: &str,
     topic: &str,
@@ -357,5 +361,99 @@ async fn the_highest_priority_is_received_first() {
         }
     }
     assert_eq!(received, 24);
+    stop(cluster).await;
+}
+
+/// Receives and acknowledges until nothing is left, and returns the sorted ids.
+pub(crate) async fn drain(client: &Client, topic: &str, group: &str) -> Vec<String> {
+    let mut ids = Vec::new();
+    loop {
+        let (code, messages) = client.receive(topic, group, short()).await;
+        if messages.is_empty() {
+            assert_eq!(code, Code::MessageNotFound);
+            ids.sort_unstable();
+            return ids;
+        }
+        for message in messages {
+            assert_eq!(client.ack(topic, group, &message).await, Code::Ok);
+            ids.push(id(&message).to_owned());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_resumes_or_starts_at_the_oldest_message_unless_it_names_a_position() {
+    let cluster = start(3, "rooms", MessageType::Lite).await;
+    let client = Client::connect(&cluster.nodes[cluster.follower()].client_addr()).await;
+    for number in ["0", "1", "2"] {
+        client.send(lite("a", number)).await;
+    }
+    let (add, full_list) = (LiteSubscriptionAction::PartialAdd, LiteSubscriptionAction::CompleteAdd);
+    let policy = |policy: Policy| Some(OffsetType::Policy(policy.into()));
+    for (action, offset_type, expected) in [
+        (add, None, "012"),
+        (add, policy(Policy::Last), ""),
+        (add, policy(Policy::Min), "012"),
+        (full_list, policy(Policy::Min), ""),
+        (add, Some(OffsetType::Offset(1)), "12"),
+        (add, Some(OffsetType::TailN(1)), "2"),
+        (add, Some(OffsetType::Timestamp(0)), "012"),
+    ] {
+        let request = SyncLiteSubscriptionRequest {
+            action: action.into(),
+            topic: Some(resource("rooms")),
+            group: Some(resource("agents")),
+            lite_topic_set: vec!["a".to_owned()],
+            offset_option: offset_type.map(|of| OffsetOption { offset_type: Some(of) }),
+            version: None,
+        };
+        client.stub().sync_lite_subscription(client.request(request, PATIENCE)).await.expect("a response");
+        assert_eq!(
+            drain(&client, "rooms", "agents").await.concat(),
+            expected,
+            "{action:?} from {offset_type:?}"
+        );
+    }
+
+    let (consumer_group, topic) = ("agents".to_owned(), "rooms".to_owned());
+    let reset = ResetOffsetsRequest { consumer_group, topic, to: Some(To::Beginning(true)), reset_id: 7 };
+    admin(&cluster, 0).await.reset_offsets(reset).await.expect("reset");
+    assert_eq!(drain(&client, "rooms", "agents").await.concat(), "012");
+    stop(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ordinary_consumer_reads_the_whole_parent_and_a_lite_consumer_never_does() {
+    let cluster = start(3, "rooms", MessageType::Lite).await;
+    let address = cluster.nodes[cluster.follower()].client_addr();
+    let (archiver, agent) =
+        (Client::connect(&address).await.named("archiver"), Client::connect(&address).await.named("agent"));
+    let mut streams = [
+        telemetry(&archiver, ClientType::SimpleConsumer).await,
+        telemetry(&agent, ClientType::LiteSimpleConsumer).await,
+    ];
+    for stream in &mut streams {
+        settings_of(stream).await;
+    }
+    for number in ["0", "1", "2", "3", "4", "5"] {
+        agent.send(lite(&format!("room-{number}"), number)).await;
+    }
+    assert_eq!(drain(&agent, "rooms", "agents").await, [""; 0], "it has not subscribed yet");
+    assert_eq!(drain(&archiver, "rooms", "archive").await.concat(), "012345");
+
+    let waiting =
+        archiver.receive("rooms", "archive", Receive { poll: Duration::from_secs(15), ..Receive::default() });
+    let send = async {
+        while cluster.nodes.iter().all(|node| node.long_polls() == 0) {
+            agent.receive("rooms", "agents", Receive { poll: Duration::ZERO, ..Receive::default() }).await;
+        }
+        agent.send(lite("new", "6")).await
+    };
+    let ((_, woken), _) = tokio::join!(waiting, send);
+    assert_eq!(Vec::from_iter(woken.iter().map(id)), ["6"]);
+
+    assert_eq!(sync(&agent, LiteSubscriptionAction::CompleteAdd, &["new"]).await, Code::Ok);
+    assert_eq!(archiver.receive("rooms", "agents", short()).await.0, Code::IllegalConsumerGroup);
+    assert_eq!(archiver.pull("rooms", "archive", Pull::default()).await.0, Code::Forbidden);
     stop(cluster).await;
 }

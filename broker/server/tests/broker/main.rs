@@ -15,6 +15,7 @@ mod disk_use;
 mod encrypted_nodes;
 mod failover;
 mod full_disk;
+mod group_config;
 mod group_identity;
 mod growth;
 mod http_api;

@@ -31,8 +31,8 @@ pub use crate::delivery::commands::lease::{
     ReleaseClient,
 };
 pub use crate::delivery::commands::lite::{
-    AppendLite, ExpireLite, GroupAttributes, LiteAction, LiteStart, PRIORITY_FACTOR_MAX, SetGroupAttributes,
-    SyncLite, encode_lite, encoded_lite_bytes,
+    AppendLite, ExpireLite, GroupAttributes, LiteAction, LiteStart, PRIORITY_FACTOR_MAX, ReadLiteParent,
+    SetGroupAttributes, SyncLite, encode_lite, encoded_lite_bytes,
 };
 pub use crate::delivery::commands::member::{
     JoinGroup, LeaveGroup, LockQueues, LockWish, Member, MemberTooLong, TopicSubscription, UnlockQueues,

@@ -293,7 +293,7 @@ impl Delivery {
         kernel.scalars.next_epoch += 1;
         effects.released.insert((group, topic));
         if is_lite(queue) {
-            effects.lite.extend(self.lite.readers_of_group(topic, queue, group));
+            self.released(kernel, (group, topic, queue), effects);
         }
         self.forget_skips(kernel, (group, topic, queue), offset..offset + 1);
         Offered::Yes

@@ -113,6 +113,9 @@ impl Delivery {
         for (queue, offsets) in &deleted.queues {
             self.note_deletion(kernel, deleted, (*queue, offsets.clone()), &readers);
             deleted.unread += self.pass_deleted(kernel, topic, *queue, offsets.end, &readers, effects);
+            for group in Vec::from_iter(self.parent_readers(topic)) {
+                self.update_backlog(kernel, (group, topic, *queue));
+            }
         }
         if let Some(range) = kernel.range(topic, DEAD_LETTER_QUEUE.get()) {
             self.end_redrives_from(kernel, topic, range.min);

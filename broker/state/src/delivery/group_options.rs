@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`GroupOptions`] | `m` 33, consumer group u32 | as in its command |
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::group_options::GroupOptions;
 
 use super::commands::group_options::SetGroupOptions;
@@ -48,6 +49,12 @@ impl Delivery {
 impl<S: HasDelivery> State<S> {
     pub fn group_options(&self, group: ConsumerGroupId) -> GroupOptions {
         self.applied_state().delivery().group_options.get(&group).cloned().unwrap_or_default()
+    }
+
+    /// The start time of a consumer group, unless it starts at the oldest messages.
+    pub fn group_start(&self, group: ConsumerGroupId) -> Option<UnixMillis> {
+        let start_ms = self.applied_state().delivery().group_options.get(&group)?.start_ms;
+        (start_ms > 0).then_some(UnixMillis(start_ms))
     }
 
     /// Up to `max` consumer groups with options of their own, by id from `from` on.

@@ -8,7 +8,7 @@
 //! | an administrator created or configured it, or it predates the mark | lost settings |
 //! | a committed offset or a reset in an existing topic | a client that starts at the end of a queue would skip messages |
 //! | a lease, or a consumed message that is still retained | redelivery, and a lost attempt count |
-//! | a member, a queue lock, a lite subscription, differing filters, a drained generation | lost ownership or order |
+//! | a member, a queue lock, a lite subscription, a parent that it reads, differing filters, a drained generation | lost ownership or order |
 //! | a retry or dead-letter topic | messages that only the group's name leads to |
 
 use std::collections::BTreeSet;
@@ -34,6 +34,7 @@ impl Delivery {
         kernel.auto_created.contains(&id)
             && !self.pops.contains(&id)
             && !self.lite.attributes.contains_key(&id)
+            && self.backlogs.keys().all(|key| key.1 != id)
             && self.offsets.committed.range(all_queues).next().is_none()
             && self.offsets.resets.range(all_topics(id)).next().is_none()
             && self.members.of_group(id).next().is_none()

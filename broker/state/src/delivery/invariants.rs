@@ -15,6 +15,9 @@ impl Delivery {
                 kernel.consumer_groups.contains_key(&group) && kernel.lite.range(topic, queue).is_some();
             require(has_both, "reader of group", group.get())?;
         }
+        for &(topic, group) in self.backlogs.keys() {
+            require_both(kernel, "parent of group", [(group, topic)].iter())?;
+        }
         let members = self.members.joined.keys().map(|key| key.0);
         let locks = self.members.locks.keys().map(|key| key.0);
         let modes = self.by_offsets.keys().chain(&self.pops).copied();
@@ -41,6 +44,14 @@ impl Delivery {
                 "leases of group",
                 group.get(),
             )?;
+        }
+        for (&(topic, group), backlog) in &self.backlogs {
+            for (queue, lite) in kernel.lite.of_parent(topic) {
+                let key = (group, topic, queue);
+                let is_known = self.progress_of(key).is_some() || lite.range.max == 0;
+                let is_listed = backlog.contains(&queue) || !self.has_unconsumed(kernel, key);
+                require(is_known && is_listed, "backlog of group", group.get())?;
+            }
         }
         for (&(group, topic, queue), &offset) in &self.offsets.committed {
             let is_within = kernel.range(topic, queue).is_some_and(|range| offset <= range.max);

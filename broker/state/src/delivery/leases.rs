@@ -12,6 +12,7 @@ use super::commands::lease::{
     AckEntry, AckMessages, ChangeInvisible, ExtendLeases, LeaseExtension, LeaseMessages, LeasePart,
     ReleaseClient,
 };
+use super::ends::QueueOfGroup;
 use super::progress::{Lease, Progress};
 use super::results::{ChangeOutcome, DeliveryOutcome, Granted};
 use super::subscription::Subscription;
@@ -103,7 +104,7 @@ impl Delivery {
             }
             // What waited for these in order may go now.
             if ended.iter().any(|(_, lease)| lease.order != OrderKey(0)) {
-                self.released(group, topic, queue, effects);
+                self.released(kernel, (group, topic, queue.get()), effects);
             }
         }
         outcomes
@@ -141,7 +142,7 @@ impl Delivery {
                     subscription.move_lease(command.queue, command.offset, lease, moved);
                 }
                 kernel.dirty.insert(RecordKey::Progress((group, topic, command.queue.get())));
-                self.released(group, topic, command.queue, effects);
+                self.released(kernel, (group, topic, command.queue.get()), effects);
                 ChangeOutcome::Changed { until: moved.until, renewal: moved.renewal, attempt: moved.attempt }
             }
             Err(outcome) => ChangeOutcome::Not(outcome),
@@ -202,10 +203,17 @@ impl Delivery {
     }
 
     /// What waited for a delivery of this queue may go now.
-    fn released(&self, group: ConsumerGroupId, topic: TopicId, queue: QueueId, effects: &mut Effects) {
-        if is_lite(queue.get()) {
-            effects.lite.extend(self.lite.readers_of_group(topic, queue.get(), group));
-        } else {
+    pub(super) fn released(
+        &mut self,
+        kernel: &Kernel,
+        key @ (group, topic, queue): QueueOfGroup,
+        effects: &mut Effects,
+    ) {
+        if is_lite(queue) {
+            effects.lite.extend(self.lite.readers_of_group(topic, queue, group));
+            self.update_backlog(kernel, key);
+        }
+        if !is_lite(queue) || self.reads_parent(group, topic) {
             effects.released.insert((group, topic));
         }
     }

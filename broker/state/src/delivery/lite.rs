@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::{LITE_SUBSCRIPTIONS_MAX, LITE_TOPICS_MAX};
-use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
+use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset, features};
 
 use super::Delivery;
 use super::commands::lite::{
@@ -109,6 +109,7 @@ impl Delivery {
             kernel.dirty.insert(RecordKey::LiteTopic((command.topic, queue)));
             let readers = self.lite.readers(command.topic, queue);
             effects.lite.extend(readers.map(|(group, client)| (group, command.topic, client)));
+            self.offer_to_parent_readers(kernel, (command.topic, queue, offset), effects);
             stored.push(StoredAt {
                 queue: QueueId(queue),
                 offset: QueueOffset(offset),
@@ -133,10 +134,13 @@ impl Delivery {
         Ok(ConsumerGroupResult { id, created: false })
     }
 
+    /// With `moves`, the starts also apply to lite topics that the consumer group has read before.
     pub(crate) fn sync_lite(
         &mut self,
         kernel: &mut Kernel,
+        storage: &Storage,
         command: &SyncLite,
+        moves: bool,
         effects: &mut Effects,
     ) -> Result<LiteSynced, Refusal> {
         let SyncLite { consumer_group: group, topic, version, action, .. } = *command;
@@ -185,6 +189,11 @@ impl Delivery {
                     after.lost.retain(|queue| !named.contains_key(queue));
                     after.reads.extend(named.keys().copied());
                 }
+                // Before a takeover resets the position from which a start may count.
+                let is_moved = |(queue, _): &(&u32, &LiteStart)| moves && after.reads.contains(queue);
+                let target =
+                    |(&queue, &start)| Some((queue, self.target_of(kernel, (group, topic, queue), start)?));
+                let targets = Vec::from_iter(named.iter().filter(is_moved).filter_map(target));
                 for &queue in after.reads.difference(&before.reads) {
                     let evicted = attributes.exclusive
                         && self.take_over(
@@ -195,15 +204,14 @@ impl Delivery {
                             effects,
                         );
                     let start = named.get(&queue).copied().unwrap_or(LiteStart::Max);
-                    self.begin_lite(
-                        kernel,
-                        group,
-                        topic,
-                        queue,
-                        start,
-                        evicted && attributes.reset_when_taken_over,
-                    );
+                    if evicted && attributes.reset_when_taken_over {
+                        self.reset_lite(kernel, storage, (group, topic, queue), effects);
+                    }
+                    self.begin_lite(kernel, group, topic, queue, start);
                     synced.added += 1;
+                }
+                for (queue, target) in targets {
+                    self.move_lite(kernel, storage, (group, topic, queue), target, effects);
                 }
             }
             LiteAction::Remove => {
@@ -228,10 +236,12 @@ impl Delivery {
         synced.removed = u32::try_from(removed.len()).unwrap_or(u32::MAX);
         for &queue in &removed {
             self.lite.readers.remove(&(topic, queue, group, client));
+            // As in RocketMQ, a client that ends or sends a shorter list has not unsubscribed.
             if attributes.reset_on_unsubscribe
+                && (action == LiteAction::Remove || kernel.feature_level() < features::LITE_POSITIONS)
                 && self.lite.readers_of_group(topic, queue, group).next().is_none()
             {
-                self.drop_lite_progress(kernel, group, topic, queue);
+                self.reset_lite(kernel, storage, (group, topic, queue), effects);
             }
         }
         self.lite.readers.extend(added.iter().map(|&queue| (topic, queue, group, client)));
@@ -315,11 +325,7 @@ impl Delivery {
         topic: TopicId,
         queue: u32,
         start: LiteStart,
-        anew: bool,
     ) {
-        if anew {
-            self.drop_lite_progress(kernel, group, topic, queue);
-        }
         let Some(range) = kernel.lite.range(topic, queue) else { return };
         let subscription = self.subscriptions.entry((group, topic)).or_default();
         subscription
@@ -327,6 +333,49 @@ impl Delivery {
             .entry(queue)
             .or_insert_with(|| Arc::new(Progress::starting_at(start.in_queue(range.min, range.max))));
         kernel.dirty.insert(RecordKey::Progress((group, topic, queue)));
+    }
+
+    /// Where a start moves a group that has read the lite topic before.
+    fn target_of(&self, kernel: &Kernel, key: QueueOfGroup, start: LiteStart) -> Option<u64> {
+        let (progress, range) = self.progress_of(key).zip(kernel.lite.range(key.1, key.2))?;
+        let position = progress.first_open_from(range.min);
+        Some(match start {
+            LiteStart::Tail(messages) => position.saturating_sub(messages),
+            start => start.in_queue(range.min, range.max),
+        })
+    }
+
+    /// Returns the group to the oldest message. Below feature level 5, its next subscription says where it starts.
+    fn reset_lite(
+        &mut self,
+        kernel: &mut Kernel,
+        storage: &Storage,
+        key: QueueOfGroup,
+        effects: &mut Effects,
+    ) {
+        if kernel.feature_level() >= features::LITE_POSITIONS {
+            self.move_lite(kernel, storage, key, 0, effects);
+        } else {
+            self.drop_lite_progress(kernel, key.0, key.1, key.2);
+        }
+    }
+
+    /// Ends the leases of the group in the lite topic, and continues at `next`, or as near to it as there are messages.
+    pub(super) fn move_lite(
+        &mut self,
+        kernel: &mut Kernel,
+        storage: &Storage,
+        key @ (group, topic, queue): QueueOfGroup,
+        next: u64,
+        effects: &mut Effects,
+    ) {
+        let Some(range) = kernel.lite.range(topic, queue) else { return };
+        let next = next.clamp(range.min, range.max);
+        self.forget_skips(kernel, key, next..u64::MAX);
+        self.reopen_letters(kernel, storage, group, topic, queue..queue + 1);
+        self.subscriptions.entry((group, topic)).or_default().reset_queue(queue, next);
+        kernel.dirty.insert(RecordKey::Progress(key));
+        self.released(kernel, key, effects);
     }
 
     fn drop_lite_progress(
@@ -343,6 +392,7 @@ impl Delivery {
         }
         subscription.queues.remove(&queue);
         kernel.dirty.insert(RecordKey::Progress((group, topic, queue)));
+        self.update_backlog(kernel, (group, topic, queue));
     }
 
     pub(crate) fn expire_lite(

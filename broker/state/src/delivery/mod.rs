@@ -7,7 +7,7 @@
 //! | [`offsets`], [`members`], [`heartbeats`], [`mode`] | consuming by offsets, and changing between the two |
 //! | [`retries`], [`dead_letters`] | messages that failed |
 //! | [`ends`], [`expiry`] | messages that were skipped or deleted |
-//! | [`lite`] | the readers of lite topics |
+//! | [`lite`], [`lite_parents`] | the readers of lite topics |
 //! | [`filters`], [`group_options`], [`group_admin`], [`idle_groups`] | the settings and the expiry of a group |
 
 pub(crate) mod commands;
@@ -24,6 +24,7 @@ mod invariants;
 mod lease_index;
 pub(crate) mod leases;
 mod lite;
+mod lite_parents;
 pub(crate) mod members;
 mod mode;
 pub(crate) mod offsets;
@@ -68,6 +69,8 @@ pub(crate) struct Delivery {
     drained: BTreeMap<(ConsumerGroupId, TopicId), Drained>,
     held: BTreeMap<(ConsumerGroupId, TopicId), Arc<Held>>,
     lite: LiteReaders,
+    /// For each consumer group that reads a whole parent: the lite topics in which it may have unconsumed messages.
+    backlogs: BTreeMap<(TopicId, ConsumerGroupId), BTreeSet<u32>>,
     offsets: GroupOffsets,
     members: Members,
     /// Consumer groups that consume by offsets.
@@ -102,6 +105,7 @@ impl Feature for Delivery {
         self.drop_ends_of_topic(kernel, topic);
         self.end_redrives_from(kernel, topic, u64::MAX);
         self.drop_lite_clients_of(kernel, topic);
+        self.drop_parent_readers(kernel, |(of, _)| of == topic);
         self.drop_offsets(kernel, |_, of| of == topic);
         self.drop_filters(kernel, |_, of| of == topic);
         self.drop_drained(kernel, |_, of| of == topic);
@@ -114,6 +118,7 @@ impl Feature for Delivery {
             self.drop_subscription(kernel, key);
         }
         self.drop_lite_group(kernel, group);
+        self.drop_parent_readers(kernel, |(_, of)| of == group);
         self.drop_offsets(kernel, |of, _| of == group);
         self.drop_filters(kernel, |of, _| of == group);
         self.drop_expired_unread(kernel, |of, _| of == group);

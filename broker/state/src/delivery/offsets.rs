@@ -29,6 +29,7 @@ use crate::encoding::record::in_map;
 use crate::encoding::record_keys::RecordKey;
 use crate::kernel::Kernel;
 use crate::kernel::effects::Effects;
+use crate::kernel::lite::is_lite;
 use crate::kernel::refusal::Refusal;
 use crate::names::{ConsumerGroupId, ResetId, TopicId};
 use crate::routing::Routing;
@@ -241,8 +242,14 @@ impl Delivery {
         {
             return Ok(0);
         }
-        let answer = u32::try_from(moves.len()).unwrap_or(u32::MAX);
-        if !moves.is_empty() {
+        let is_read = |queue: u32| {
+            is_lite(queue)
+                && kernel.feature_level() >= features::LITE_POSITIONS
+                && self.progress_of((group, topic, queue)).is_some()
+        };
+        let lite_moves = Vec::from_iter(command.queues.iter().filter(|(queue, _)| is_read(queue.get())));
+        let answer = u32::try_from(moves.len() + lite_moves.len()).unwrap_or(u32::MAX);
+        if answer > 0 {
             let mark = kernel.reset_mark();
             let resets = self.offsets.resets.entry((group, topic)).or_default();
             if !resets.is_new(command.id) {
@@ -250,6 +257,9 @@ impl Delivery {
             }
             resets.last.extend(moves.iter().map(|(queue, _)| (*queue, mark)));
             kernel.dirty.insert(RecordKey::Resets((group, topic)));
+        }
+        for (queue, next) in lite_moves {
+            self.move_lite(kernel, storage, (group, topic, queue.get()), next.get(), effects);
         }
         for &(queue, next) in &moves {
             self.raise_offset_version(kernel, (group, topic, queue), Some(QueueOffset(next)));
@@ -312,7 +322,7 @@ impl Delivery {
 
 impl Subscription {
     /// Ends what is under delivery in the queue, and goes on at `next`.
-    fn reset_queue(&mut self, queue: u32, next: u64) {
+    pub(super) fn reset_queue(&mut self, queue: u32, next: u64) {
         let held: Vec<(u64, Lease)> =
             self.progress_mut(queue, next).leases.iter().map(|(&offset, &lease)| (offset, lease)).collect();
         for (offset, lease) in held {

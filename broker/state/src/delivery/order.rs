@@ -63,7 +63,8 @@ impl Delivery {
             let served = self.served(routing, command.consumer_group, command.topic, queue);
             // Of a lite topic: only to those who read it now.
             let range = if is_lite(queue) {
-                let reads = self.lite.reads(command.consumer_group, command.topic, queue, command.client);
+                let reads = self.lite.reads(command.consumer_group, command.topic, queue, command.client)
+                    || self.reads_parent(command.consumer_group, command.topic);
                 reads.then(|| kernel.lite.range(command.topic, queue)).flatten()
             } else if by_offsets {
                 None

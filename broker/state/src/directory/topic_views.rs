@@ -45,7 +45,13 @@ impl TopicView {
     /// Whether a message of this type may go into the topic.
     pub fn takes(&self, message_type: MessageType) -> bool {
         let of_mixed = matches!(message_type, MessageType::Delay | MessageType::Transaction);
-        message_type == self.settings.message_type || (self.is_mixed && of_mixed)
+        message_type == self.settings.message_type
+            || (self.is_mixed && of_mixed)
+            || (matches!(message_type, MessageType::Fifo | MessageType::Priority) && self.has_mixed_type())
+    }
+
+    pub fn has_mixed_type(&self) -> bool {
+        self.settings.message_type == MessageType::Normal && self.config.has_mixed_type()
     }
 }
 

@@ -75,6 +75,8 @@ macro_rules! command_table {
             63 ExpireLite(ExpireLite) since BASE,
             64 SetLiteTopic(SetLiteTopic) since BASE,
             65 SuspendDelivery(ChangeInvisible) since BASE,
+            66 ReadLiteParent(ReadLiteParent) since LITE_POSITIONS,
+            67 SeekLite(SyncLite) since LITE_POSITIONS,
             50 PrepareGeneration(PrepareGeneration) since BASE,
             51 CloseGeneration(CloseGeneration) since BASE,
             52 OpenGeneration(OpenGeneration) since BASE,

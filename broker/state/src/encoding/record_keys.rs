@@ -115,6 +115,7 @@ macro_rules! record_table {
             EarlierFires(Alone) = b"T\x03",
             RecordedPauses(Alone) = b"T\x04",
             RunsSince(Alone) = b"c\x06",
+            ParentReader((TopicId, ConsumerGroupId)) = b"l\x05",
         }
     };
 }

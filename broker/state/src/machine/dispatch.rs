@@ -255,7 +255,11 @@ dispatch! {
         self.delivery.append_lite(&mut self.kernel, &body, payload_at, effects);
     SetGroupAttributes(body) -> ConsumerGroup(ConsumerGroupResult) =
         self.delivery.set_group_attributes(&mut self.kernel, body);
-    SyncLite(body) -> LiteSynced(LiteSynced) = self.delivery.sync_lite(&mut self.kernel, &body, effects);
+    SyncLite(body) -> LiteSynced(LiteSynced) =
+        self.delivery.sync_lite(&mut self.kernel, &self.storage, &body, false, effects);
+    SeekLite(body) -> LiteSynced(LiteSynced) =
+        self.delivery.sync_lite(&mut self.kernel, &self.storage, &body, true, effects);
+    ReadLiteParent(body) -> ConsumerGroup(ConsumerGroupResult) = self.delivery.read_lite_parent(&mut self.kernel, body);
     ExpireLite(body) -> LiteExpired(u32) =
         Ok(self.delivery.expire_lite(&mut self.kernel, &mut self.storage, &body));
     SuspendDelivery(body) -> Changed(ChangeOutcome) =

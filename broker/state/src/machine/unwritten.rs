@@ -91,6 +91,7 @@ impl Applied {
     pub(super) fn finish_loading(&mut self) {
         self.kernel.topics.clone().into_keys().for_each(|id| self.refresh_minimums(id));
         self.kernel.begin_route_changes();
+        self.delivery.derive_backlogs(&self.kernel);
     }
 
     /// A checkpoint has all ids of the window.

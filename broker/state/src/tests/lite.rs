@@ -66,6 +66,7 @@ impl Bed {
 
     fn plan(&self, client: &str, max: u32) -> Option<LitePlan> {
         self.replica.state.plan_lite_receive(&LiteReceive {
+            reads_parent: self.replica.state.reads_parent(self.group, self.topic),
             consumer_group: self.group,
             topic: self.topic,
             client: ClientHash::of(client),
@@ -258,14 +259,46 @@ fn a_reader_that_takes_over_or_comes_back_begins_anew_where_the_group_says_so() 
     bed.send("a");
     let held = bed.receive("old", 1);
     bed.subscribe("new", &["a"]);
-    assert_eq!(bed.got("new", 10), [], "what was there before it came is not for it");
-    assert_eq!(bed.ack(&held), [DeliveryOutcome::AlreadyConsumed], "its delivery went with it");
+    assert_eq!(bed.got("new", 10), [at("a", 0)], "it begins at the oldest message");
+    assert_eq!(bed.ack(&held), [DeliveryOutcome::Stale], "its delivery went with it");
+    bed.sync("new", LiteAction::Remove, &["a"]);
     bed.send("a");
-    assert_eq!(bed.got("new", 10), [at("a", 1)]);
+    bed.subscribe("new", &["a"]);
+    let again = bed.receive("new", 10);
+    assert_eq!(
+        Vec::from_iter(again.iter().map(|lease| (lease.offset.get(), lease.attempt))),
+        [(0, 1), (1, 1)]
+    );
+    bed.ack(&again);
     bed.sync("new", LiteAction::RemoveAll, &[]);
     bed.send("a");
     bed.subscribe("new", &["a"]);
-    assert_eq!(bed.got("new", 10), []);
+    assert_eq!(bed.got("new", 10), [at("a", 2)], "a client that ends has not unsubscribed");
+}
+
+#[test]
+fn a_group_that_reads_the_parent_gets_every_lite_topic_also_after_a_restart_and_keeps_unread_ones() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut bed = Bed::on(Replica::open(Some(directory.path()), Log::default()));
+    bed.replica.propose(&Command::SetLiteTopic(SetLiteTopic { topic: bed.topic, expire_after_ms: MINUTE }));
+    bed.send("earlier");
+    let read = ReadLiteParent { consumer_group: bed.group, topic: bed.topic, reads: true };
+    bed.replica.propose(&Command::ReadLiteParent(read));
+    let first = bed.receive("archiver", 10);
+    assert_eq!(bed.ack(&first), [DeliveryOutcome::Done]);
+    bed.send("later");
+    bed.send("later");
+    bed.replica.state.checkpoint().expect("written");
+    bed.replica.state.close().expect("closed");
+
+    let mut restarted = Replica::open(Some(directory.path()), bed.replica.log.clone());
+    restarted.now = bed.replica.now;
+    let mut bed = Bed { replica: restarted, ..bed };
+    bed.replica.pass_ms(2 * MINUTE);
+    assert_eq!((bed.sweep(), bed.names()), (1, BTreeSet::from(["later".to_owned()])));
+    assert_eq!(bed.replica.state.lag(bed.group, bed.topic).ready, 2);
+    assert_eq!(bed.got("archiver", 1), [at("later", 0)]);
+    assert_eq!(bed.got("another", 10), [], "the lite topic stays in order");
 }
 
 #[test]

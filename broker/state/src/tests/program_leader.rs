@@ -461,11 +461,20 @@ impl Leader {
                 let lite_topics = names.iter().map(|name| (format!("lite-{name}"), start(name))).collect();
                 let topic = TopicId(*topic);
                 let sync = SyncLite { consumer_group, topic, client_id, version: 0, action, lite_topics };
-                self.propose_command(&Command::SyncLite(sync));
+                let moves = names.len() == 1
+                    && self.replica.state.feature_level() >= ledgermq_common::features::LITE_POSITIONS;
+                self.propose_command(&if moves { Command::SeekLite(sync) } else { Command::SyncLite(sync) });
             }
             Step::ReceiveLite { group, topic, client, max } => {
                 let (group, topic) = (ConsumerGroupId(*group), TopicId(*topic));
+                if *client == 0
+                    && self.replica.state.feature_level() >= ledgermq_common::features::LITE_POSITIONS
+                {
+                    let read = ReadLiteParent { consumer_group: group, topic, reads: max % 4 > 0 };
+                    self.propose_command(&Command::ReadLiteParent(read));
+                }
                 let plan = self.replica.state.plan_lite_receive(&LiteReceive {
+                    reads_parent: self.replica.state.reads_parent(group, topic),
                     consumer_group: group,
                     topic,
                     client: ClientHash::of(&format!("client-{client}")),

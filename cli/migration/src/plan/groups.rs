@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledgermq_common::names::NameError;
-use ledgermq_common::rocketmq_names;
+use ledgermq_common::topic_config::Values;
+use ledgermq_common::{group_config, rocketmq_names};
 use ledgermq_proto::admin::set_consumer_group_request::Backoff;
 use ledgermq_proto::admin::{CustomisedBackoff, ExponentialBackoff, SetConsumerGroupRequest};
 use ledgermq_remoting::bodies::{self, Body as _};
@@ -38,6 +39,8 @@ const DEFAULT_FIELDS: [(&str, &str); 6] = [
 #[derive(Debug, Clone, PartialEq)]
 pub struct Group {
     pub settings: SetConsumerGroupRequest,
+    /// Its attributes, which are settings by key.
+    pub attributes: Values,
     /// The settings that only `mqadmin updateSubGroup` sets, unless all have their defaults.
     pub switches: Option<bodies::GroupConfig>,
 }
@@ -133,9 +136,7 @@ fn is_imported(plan: &mut Plan, name: &str) -> bool {
 
 fn convert(plan: &mut Plan, name: &str, config: &GroupConfig) -> Group {
     let policy = &config.group_retry_policy;
-    let attributes =
-        config.attributes.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect();
-    let unmapped = [&config.rest, &attributes, &policy.rest]
+    let unmapped = [&config.rest, &policy.rest]
         .into_iter()
         .chain(policy.exponential_retry_policy.iter().map(|policy| &policy.rest))
         .chain(policy.customized_retry_policy.iter().map(|policy| &policy.rest));
@@ -163,7 +164,29 @@ fn convert(plan: &mut Plan, name: &str, config: &GroupConfig) -> Group {
         backoff: backoff(plan, name, policy),
         ..SetConsumerGroupRequest::default()
     };
-    Group { settings, switches: (switches != defaults).then_some(switches) }
+    Group {
+        settings,
+        attributes: attributes(plan, name, config),
+        switches: (switches != defaults).then_some(switches),
+    }
+}
+
+fn attributes(plan: &mut Plan, name: &str, config: &GroupConfig) -> Values {
+    let mut attributes = config.attributes.clone();
+    // RocketMQ looks only at the presence of this key.
+    attributes
+        .entry(group_config::LITE_WILDCARD.key.to_owned())
+        .and_modify(|value| *value = true.to_string());
+    attributes.retain(|key, value| {
+        let reason = match group_config::validate(key, value) {
+            Ok(Some(_)) if group_config::is_attribute(key) => return true,
+            Ok(_) => "LedgerMQ has no such attribute".to_owned(),
+            Err(reason) => reason,
+        };
+        plan.left_out.add(format!("{key} of consumer group {name}"), reason);
+        false
+    });
+    attributes
 }
 
 fn backoff(plan: &mut Plan, name: &str, policy: &RetryPolicy) -> Option<Backoff> {

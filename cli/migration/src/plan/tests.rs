@@ -92,7 +92,7 @@ fn what_users_made_is_taken_over_and_the_rest_is_named() {
         .topics
         .iter()
         .map(|topic| {
-            let Topic { create, read_queues, write_queues, perm } = topic;
+            let Topic { create, read_queues, write_queues, perm, .. } = topic;
             (create.name.as_str(), create.message_type(), [create.queues, *read_queues, *write_queues, *perm])
         })
         .collect();

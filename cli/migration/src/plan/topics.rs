@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, NameError, RETRY_TOPIC_PREFIX};
 use ledgermq_common::rocketmq_names;
+use ledgermq_common::topic_config::{LITE_EXPIRATION, Values, validate};
 use ledgermq_proto::admin::CreateTopicRequest;
 use ledgermq_proto::rocketmq::MessageType;
 
@@ -29,6 +30,8 @@ pub struct Topic {
     pub write_queues: u32,
     /// RocketMQ's bits: 4 read, 2 write.
     pub perm: u32,
+    /// The attributes that become settings.
+    pub settings: Values,
 }
 
 impl Topic {
@@ -90,7 +93,12 @@ fn check_name(name: &str, server_names: &BTreeSet<&str>) -> Result<(), String> {
 }
 
 fn convert(plan: &mut Plan, name: &str, config: &TopicConfig) -> Topic {
-    let mut attributes = config.attributes.clone();
+    let is_taken = |(key, value): &(String, String)| {
+        let is_mixed = key == TYPE_ATTRIBUTE && value == "MIXED";
+        (is_mixed || key == LITE_EXPIRATION.key) && validate(key, value).is_ok()
+    };
+    let (settings, mut attributes): (Values, Values) =
+        config.attributes.clone().into_iter().partition(is_taken);
     let message_type = match attributes.remove(TYPE_ATTRIBUTE).as_deref() {
         Some("FIFO") => MessageType::Fifo,
         Some("DELAY") => MessageType::Delay,
@@ -119,5 +127,5 @@ fn convert(plan: &mut Plan, name: &str, config: &TopicConfig) -> Topic {
         message_type: message_type.into(),
         groups: Vec::new(),
     };
-    Topic { create, read_queues, write_queues, perm: config.perm & READ_WRITE }
+    Topic { create, read_queues, write_queues, perm: config.perm & READ_WRITE, settings }
 }

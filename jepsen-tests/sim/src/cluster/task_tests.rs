@@ -220,6 +220,7 @@ fn only_a_silent_client_loses_its_lite_subscriptions() -> Result<()> {
                 lite_topics: vec![id.to_owned()],
                 version: 0,
                 start: LiteStart::Max,
+                moves: false,
             };
             Ok(edge.consumer().sync_lite(&client(id), sync).await?)
         };

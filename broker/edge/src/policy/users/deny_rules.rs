@@ -153,6 +153,7 @@ fn filter_result(
         | Answered::Explanation(_)
         | Answered::TransactionResolved(_)
         | Answered::LiteTopicSet(_)
+        | Answered::LiteInspection(_)
         | Answered::Growth(_)
         | Answered::Catalog(_)
         | Answered::Directory(_)

@@ -167,6 +167,7 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         | Operation::ShowLiteTopics(_)
         | Operation::DescribeGrowth(_)
         | Operation::ShowProgress(_)
+        | Operation::ShowProgressByLag(_)
         | Operation::CountMessages(_)
         | Operation::PreviewReset(_) => return None,
         // Leaders send these to each other.
@@ -181,6 +182,8 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::ChangeUser(_) | Operation::AmendUser(_) | Operation::ChangeRole(_) => {
             Intent::AdministerAccess
         }
+        // The front authorizes the request, and filters the result.
+        Operation::InspectLite(_) => Intent::AdministerCluster,
         Operation::Cut(_) => Intent::TakeBackup,
         Operation::AppendAuditEvents(_) | Operation::NoteDeed(_) | Operation::SyncQuotas(_) => {
             Intent::AdministerCluster

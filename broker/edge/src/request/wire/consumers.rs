@@ -293,6 +293,8 @@ fn write_options((consumer_group, options): (String, GroupOptions)) -> pb::Group
         notifications_disabled: options.notifications_disabled,
         is_deleted: options.is_deleted,
         displayed: options.displayed,
+        start_ms: options.start_ms,
+        is_wildcard: options.is_wildcard,
     }
 }
 
@@ -304,6 +306,8 @@ fn read_options(written: pb::GroupOptions) -> (String, GroupOptions) {
         notifications_disabled: written.notifications_disabled,
         is_deleted: written.is_deleted,
         displayed: written.displayed,
+        start_ms: written.start_ms,
+        is_wildcard: written.is_wildcard,
     };
     (written.consumer_group, options)
 }

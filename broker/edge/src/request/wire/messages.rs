@@ -310,9 +310,9 @@ pub(super) fn write_lite_action(action: LiteAction) -> rmq::LiteSubscriptionActi
 pub(super) fn write_lite_start(start: LiteStart) -> Option<rmq::OffsetOption> {
     let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let offset_type = match start {
-        LiteStart::Max => return None,
-        LiteStart::Last => OffsetType::Policy(Policy::Last.into()),
-        LiteStart::Min => OffsetType::Policy(Policy::Min.into()),
+        // An older leader would skip messages for `Policy::Last` and for no option.
+        LiteStart::Resume | LiteStart::Min => OffsetType::Policy(Policy::Min.into()),
+        LiteStart::Max => OffsetType::Policy(Policy::Max.into()),
         LiteStart::Offset(offset) => OffsetType::Offset(number(offset)),
         LiteStart::Tail(messages) => OffsetType::TailN(number(messages)),
         LiteStart::At(UnixMillis(at_ms)) => OffsetType::Timestamp(number(at_ms)),

@@ -97,6 +97,7 @@ fn write_content(request: &GroupRequest, now: Instant) -> Request {
             in_queue_order: receive.options.in_queue_order,
             with_details: receive.options.with_details,
             is_joined: receive.options.is_joined,
+            is_ordinary: receive.options.is_ordinary,
         }),
         GroupRequest::Ack(ack) => Request::Ack(messages::write_ack(ack)),
         GroupRequest::ChangeInvisible(change) => Request::ChangeInvisible(messages::write_change(change)),
@@ -174,6 +175,7 @@ fn write_content(request: &GroupRequest, now: Instant) -> Request {
             lite_topics: sync.lite_topics.clone(),
             version: sync.version,
             offset_option: messages::write_lite_start(sync.start),
+            moves: sync.moves,
         }),
         GroupRequest::AwaitTakenLite(wait) => Request::AwaitTakenLite(pb::AwaitTakenLite {
             client_ids: wait.client_ids.clone(),
@@ -251,6 +253,7 @@ fn read_content(content: Request, peer: Option<SocketAddr>, now: Instant) -> Res
                 in_queue_order: receive.in_queue_order,
                 with_details: receive.with_details,
                 is_joined: receive.is_joined,
+                is_ordinary: receive.is_ordinary,
             },
         }),
         Request::Ack(ack) => GroupRequest::Ack(messages::read_ack(ack)?),
@@ -324,7 +327,11 @@ fn read_content(content: Request, peer: Option<SocketAddr>, now: Instant) -> Res
             action: protobuf::lite_action(LiteSubscriptionAction::try_from(sync.action).unwrap_or_default()),
             lite_topics: sync.lite_topics,
             version: sync.version,
-            start: protobuf::lite_start(sync.offset_option),
+            start: match protobuf::lite_start(sync.offset_option) {
+                super::LiteStart::Min if !sync.moves => super::LiteStart::Resume,
+                start => start,
+            },
+            moves: sync.moves,
         }),
         Request::AwaitTakenLite(wait) => GroupRequest::AwaitTakenLite(AwaitTakenLite {
             client_ids: wait.client_ids,

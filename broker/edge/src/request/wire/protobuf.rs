@@ -397,11 +397,11 @@ pub fn lite_action(action: pb::LiteSubscriptionAction) -> LiteAction {
 pub fn lite_start(option: Option<pb::OffsetOption>) -> LiteStart {
     let number = |number: i64| u64::try_from(number).unwrap_or(0);
     match option.and_then(|option| option.offset_type) {
-        None => LiteStart::Max,
+        None => LiteStart::Resume,
         Some(OffsetType::Policy(policy)) => match Policy::try_from(policy) {
-            Ok(Policy::Last) => LiteStart::Last,
+            Ok(Policy::Last) | Err(_) => LiteStart::Resume,
             Ok(Policy::Min) => LiteStart::Min,
-            Ok(Policy::Max) | Err(_) => LiteStart::Max,
+            Ok(Policy::Max) => LiteStart::Max,
         },
         Some(OffsetType::Offset(offset)) => LiteStart::Offset(number(offset)),
         Some(OffsetType::TailN(messages)) => LiteStart::Tail(number(messages)),

@@ -1,13 +1,18 @@
 //! Receiving from the lite topics a client reads: the same steps with a plan of its own. There is no
 //! filter, and every lite topic is in order.
 
+use ledgermq_common::features;
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
-use ledgermq_edge::request::{Code, Refused};
+use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
 use ledgermq_state as state;
-use ledgermq_state::{LiteReceive, TopicView, Typed};
+use ledgermq_state::{ClientHash, ConsumerGroupView, LiteReceive, TopicView, Typed};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records};
+use crate::delivery::lite::read_parent;
+use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
+use crate::kernel::levels::require_level;
+use crate::topics::topic_config::lite_parent_has_no_queues;
 
 impl super::Poll<'_> {
     /// As `look`, for lite topics.
@@ -16,6 +21,7 @@ impl super::Poll<'_> {
             consumer_group: self.consumer_group.id,
             topic: self.topic.id,
             client: self.client,
+            reads_parent: self.reads_parent,
             messages_max: self.batch,
             bytes_max: RECEIVE_BYTES_MAX,
             now: self.delivery.kernel.now(),
@@ -33,6 +39,44 @@ impl super::Poll<'_> {
         let granted = self.propose_lease(command, planned.len(), || {}).await?;
         self.deliver(granted, &planned, Records::default())
     }
+}
+
+/// Whether a receive from a parent takes the messages of all its lite topics. The first such receive records that.
+///
+/// | Consumer group | Client | Reads |
+/// |---|---|---|
+/// | wildcard | any | all |
+/// | unbound | an ordinary consumer, or any once the group reads all | all |
+/// | bound | an ordinary consumer without a subscription | nothing: it is rejected |
+/// | any other | any | the lite topics that it subscribes to |
+pub(super) async fn reads_parent(
+    kernel: &Kernel,
+    group: &ConsumerGroupView,
+    topic: &TopicView,
+    client: ClientHash,
+    request: &ReceiveRequest,
+) -> Result<bool, Ended> {
+    let (state, is_ordinary) = (&kernel.state, request.options.is_ordinary);
+    // The receipt of a POP names a queue of the topic.
+    if is_ordinary && request.options.with_details {
+        return Err(lite_parent_has_no_queues(topic).into());
+    }
+    let (is_bound, is_recorded) =
+        (!state.group_attributes(group.id).bind_topic.is_empty(), state.reads_parent(group.id, topic.id));
+    let reads = state.group_options(group.id).is_wildcard || (!is_bound && (is_ordinary || is_recorded));
+    if !reads && is_ordinary && state.lite_subscriptions(group.id, client, 0).1 == 0 {
+        let why = format!(
+            "consumer group {} subscribes to lite topics of {} by name; use a lite consumer, another consumer group, \
+             or lite.sub.wildcard=true",
+            group.name, topic.name
+        );
+        return Err(Refused::new(Code::IllegalConsumerGroup, why).into());
+    }
+    if reads && !is_recorded {
+        require_level(kernel, features::LITE_POSITIONS, "reading all lite topics of a parent")?;
+        read_parent(kernel, group.id, topic, true).await?;
+    }
+    Ok(reads)
 }
 
 /// What a consumer group bound to lite topics may receive from, and who may receive from lite topics.

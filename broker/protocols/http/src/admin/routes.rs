@@ -76,6 +76,8 @@ routes! {
     GET "/v1/groups" list_consumer_groups;
     PUT "/v1/groups/{group=name}" set_consumer_group;
     GET "/v1/groups/{group=name}" show_consumer_group;
+    GET "/v1/groups/{group=name}/config" show_consumer_group_config;
+    PATCH "/v1/groups/{group=name}/config" configure_consumer_group;
     DELETE "/v1/groups/{group=name}" delete_consumer_group;
     POST "/v1/groups/{group=consumer_group}/reset" reset_offsets;
     POST "/v1/groups/{group=consumer_group}/reset/preview" preview_reset;

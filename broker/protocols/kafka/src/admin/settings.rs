@@ -79,7 +79,7 @@ pub(super) fn type_of(setting: &Setting) -> ConfigType {
         Kind::Choice(names) if names.contains(&"false") => ConfigType::Boolean,
         Kind::Choice(_) => ConfigType::String,
         Kind::Number(_, max) if i32::try_from(max).is_ok() => ConfigType::Int,
-        Kind::Number(..) | Kind::Limit(_) => ConfigType::Long,
+        Kind::Number(..) | Kind::Limit(_) | Kind::Time => ConfigType::Long,
         Kind::Ratio => ConfigType::Double,
         Kind::Text(_) => ConfigType::List,
     }

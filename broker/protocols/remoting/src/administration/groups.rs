@@ -3,18 +3,20 @@
 //! | | |
 //! |---|---|
 //! | a consumer group is reset | its consumers follow, on whatever node ([`commits`](crate::commits)) |
-//! | order, attempts and the retry policy | are set in all broker groups; the other options in the one that is asked |
-//! | a group that consumes by leases | its offset is the first message that it has not consumed; it may have consumed others behind it |
+//! | order, attempts and the retry policy | are set in all broker groups; so are the attributes of priorities and lite topics, except for the wildcard. The other options are set in the one that is asked |
+//! | a group that consumes by leases | statistics (208, 317) report the end minus its lag; elsewhere its offset is the first message that it has not consumed |
 //! | offsets are copied to another group (314) | it is there afterwards, also if it was further on |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 
+use ledgermq_admin::group_config::{self, GroupChanges};
 use ledgermq_admin::node::Counter;
 use ledgermq_admin::{Change, Cluster, ErrorKind};
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::group_config::is_attribute;
 use ledgermq_common::group_options::GroupOptions;
-use ledgermq_common::limits::GROUP_DISPLAYED_BYTES_MAX;
+use ledgermq_common::topic_config::Values;
 use ledgermq_common::{GroupName, QueueOffset, features, rocketmq_names};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::consumption::SetGroupOptions;
@@ -62,13 +64,17 @@ pub async fn set(
         let remark = format!("retryMaxTimes is {}; it must be 0 or more", asked.retry_max_times);
         Refusal::new(response::MESSAGE_ILLEGAL, remark)
     })?;
-    let options = options_of(&asked)?;
+    let attributes = GroupChanges::new(&admin, attribute_changes(&asked)?).await?;
+    let own = &context.by_this_node();
+    let mut present = front.edge().consumer().group_options(group, own, &asked.group_name).await?;
+    let options =
+        attributes.applied_to(options_of(&asked, &present.remove(&asked.group_name).unwrap_or_default()));
+    options.check_size().map_err(|remark| Refusal::new(response::MESSAGE_ILLEGAL, remark))?;
     let set = wire::SetConsumerGroupRequest {
-        name: asked.group_name.clone(),
         max_attempts: retries.saturating_add(1),
         fifo: asked.consume_message_orderly,
         backoff: asked.group_retry_policy.as_ref().and_then(backoff_of),
-        ..Default::default()
+        ..attributes.request(&asked.group_name)
     };
     if admin.authorize_settings(&set).await? && changes(front, group, context, &set.name, &options).await? {
         admin.authorize(Intent::ReconfigureGroup(&set.name))?;
@@ -119,7 +125,25 @@ fn backoff_of(policy: &RetryPolicy) -> Option<NewBackoff> {
     }))
 }
 
-fn options_of(config: &GroupConfig) -> Result<GroupOptions, Refusal> {
+/// Tools send `+name` to set an attribute and `-name` to delete it.
+fn attribute_changes(config: &GroupConfig) -> Result<Values, Refusal> {
+    let change = |(name, value): (&String, &String)| match name.strip_prefix('-') {
+        Some(name) => (name.to_owned(), String::new()),
+        None => (name.trim_start_matches('+').to_owned(), value.clone()),
+    };
+    let changes: Values = config.attributes.iter().map(change).collect();
+    match changes.keys().find(|key| !is_attribute(key)) {
+        None => Ok(changes),
+        Some(key) => {
+            let remark =
+                format!("consumer group setting {key} is not an attribute; set it with its own option");
+            Err(Refusal::new(response::INVALID_PARAMETER, remark))
+        }
+    }
+}
+
+/// The fields of a request replace those of the options. The attributes stay.
+fn options_of(config: &GroupConfig, present: &GroupOptions) -> GroupOptions {
     let default = GroupConfig::default();
     let rest = GroupConfig {
         consume_from_min_enable: config.consume_from_min_enable,
@@ -128,29 +152,22 @@ fn options_of(config: &GroupConfig) -> Result<GroupOptions, Refusal> {
         which_broker_when_consume_slowly: config.which_broker_when_consume_slowly,
         group_sys_flag: config.group_sys_flag,
         consume_timeout_minute: config.consume_timeout_minute,
-        // Tools send `+name` to set an attribute and `-name` to delete it.
-        attributes: (config.attributes.iter().filter(|(name, _)| !name.starts_with('-')))
-            .map(|(name, value)| (name.trim_start_matches('+').to_owned(), value.clone()))
-            .collect(),
         ..default.clone()
     };
     let displayed =
         if rest == default { String::new() } else { String::from_utf8_lossy(&rest.write()).into() };
-    if displayed.len() > GROUP_DISPLAYED_BYTES_MAX {
-        let remark = format!(
-            "the configuration has {} bytes; the limit is {GROUP_DISPLAYED_BYTES_MAX}: set fewer attributes",
-            displayed.len()
-        );
-        return Err(Refusal::new(response::MESSAGE_ILLEGAL, remark));
-    }
-    Ok(GroupOptions {
+    let mut options = GroupOptions {
         consume_disabled: !config.consume_enable,
         broadcast_disabled: !config.consume_broadcast_enable,
         retries_disabled: config.retry_queue_nums <= 0,
         notifications_disabled: !config.notify_consumer_ids_changed_enable,
         is_deleted: false,
         displayed,
-    })
+        start_ms: present.start_ms,
+        is_wildcard: present.is_wildcard,
+    };
+    options.set_attributes(present.attributes());
+    options
 }
 
 /// DELETE_SUBSCRIPTIONGROUP (207). A group that has members, or whose remoting consumers are to keep their offsets,
@@ -227,7 +244,7 @@ async fn clear(
         fifo: Some(default.fifo),
         max_attempts: default.max_attempts,
         backoff: Some(NewBackoff::Customised(wire::CustomisedBackoff { steps_ms })),
-        ..Default::default()
+        ..GroupChanges::default_attributes().request(name)
     };
     operate(front, group, context, Operation::SetConsumerGroup(set)).await?;
     // In RocketMQ the next request of a member creates the group again.
@@ -348,6 +365,10 @@ pub async fn all(
 
 fn config_of(shown: wire::ConsumerGroup, options: &BTreeMap<String, GroupOptions>) -> GroupConfig {
     let options = options.get(&shown.name).cloned().unwrap_or_default();
+    let mut attributes = group_config::describe(&shown, &options).settings;
+    attributes.retain(|key, _| is_attribute(key));
+    // The text is empty where these fields have their defaults.
+    let displayed = GroupConfig::read(options.displayed.as_bytes()).unwrap_or_default();
     let retry = shown.retry.unwrap_or_default();
     let policy = match retry.backoff {
         Some(Backoff::Exponential(waits)) => RetryPolicy {
@@ -374,8 +395,12 @@ fn config_of(shown: wire::ConsumerGroup, options: &BTreeMap<String, GroupOptions
         consume_enable: !options.consume_disabled,
         consume_broadcast_enable: !options.broadcast_disabled,
         notify_consumer_ids_changed_enable: !options.notifications_disabled,
-        // The text is empty where these fields have their defaults.
-        ..GroupConfig::read(options.displayed.as_bytes()).unwrap_or_default()
+        retry_queue_nums: match options.retries_disabled {
+            true => displayed.retry_queue_nums.min(0),
+            false => displayed.retry_queue_nums.max(1),
+        },
+        attributes,
+        ..displayed
     }
 }
 
@@ -519,7 +544,8 @@ pub async fn show_progress(
 ) -> Result<Frame, Refusal> {
     let asked = ProgressRequest::read(&request.ext)?;
     let topic = asked.topic.unwrap_or_default();
-    let progress = progress(front, group, context, Wanted::of(&asked.consumer_group, &topic)).await?;
+    let wanted = Wanted { by_lag: true, ..Wanted::of(&asked.consumer_group, &topic) };
+    let progress = progress(front, group, context, wanted).await?;
     let mut per_s = 0.0;
     for topic in progress.iter().map(|at| at.topic.as_str()).collect::<BTreeSet<_>>() {
         let (topic, consumer_group) = (topic.to_owned(), asked.consumer_group.clone());
@@ -552,7 +578,7 @@ pub async fn show_all_progress(
     connection: &Connection,
     request: &Frame,
 ) -> Result<Frame, Refusal> {
-    let progress = progress(front, group, context, Wanted::default()).await?;
+    let progress = progress(front, group, context, Wanted { by_lag: true, ..Wanted::default() }).await?;
     let by_group = progress.chunk_by(|one, next| one.consumer_group == next.consumer_group);
     let by_group = by_group.map(|of_group| {
         let mut table = of_group.iter().map(|at| offsets(group, at)).collect::<Vec<_>>();
@@ -629,11 +655,13 @@ struct Wanted<'a> {
     topic: &'a str,
     /// Also groups that have consumed nothing yet.
     with_subscribers: bool,
+    /// For a tool that subtracts the offset from the end of the queue.
+    by_lag: bool,
 }
 
 impl<'a> Wanted<'a> {
     fn of(consumer_group: &'a str, topic: &'a str) -> Self {
-        Self { consumer_group, topic, with_subscribers: false }
+        Self { consumer_group, topic, ..Self::default() }
     }
 }
 
@@ -646,10 +674,13 @@ async fn progress(
 ) -> Result<Vec<wire::QueueProgress>, Refusal> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
-        let Wanted { consumer_group, topic, with_subscribers } = wanted;
+        let Wanted { consumer_group, topic, with_subscribers, by_lag } = wanted;
         let (consumer_group, topic) = (consumer_group.to_owned(), topic.to_owned());
         let show = wire::ShowProgress { consumer_group, topic, after, with_subscribers };
-        let page = match operate(front, group, context, Operation::ShowProgress(show)).await? {
+        let by_lag =
+            by_lag && front.edge().router().all_know(context, group, features::PROGRESS_BY_LAG).await?;
+        let show = if by_lag { Operation::ShowProgressByLag(show) } else { Operation::ShowProgress(show) };
+        let page = match operate(front, group, context, show).await? {
             Answered::Progress(page) => page,
             _ => return Err(misunderstood()),
         };

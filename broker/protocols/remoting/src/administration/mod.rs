@@ -13,6 +13,7 @@
 //! | [`config`] | 25, 26, 318, 319 |
 //! | [`figures`] | 28, 315 |
 //! | [`assignment`] | 401 |
+//! | [`lite`] | 200074 to 200079 |
 //! | [`users`] | 3001 to 3010 |
 //!
 //! 27, 306, 316 and 329 clean up what is cleaned up here by itself: they are answered, and do nothing. 305 lists
@@ -29,6 +30,7 @@ pub(crate) mod config;
 mod figures;
 pub(crate) mod groups;
 mod lists;
+mod lite;
 mod messages;
 pub(crate) mod name_server;
 mod offset_tables;
@@ -214,6 +216,9 @@ async fn query(
         }
         request::UPDATE_AND_GET_GROUP_FORBIDDEN => groups::forbid_topic(front, group, context, request).await,
         request::AUTH_CREATE_USER..=request::AUTH_LIST_ACL => users::answer(admin, request).await,
+        request::GET_BROKER_LITE_INFO..=request::TRIGGER_LITE_DISPATCH => {
+            lite::answer(front, group, context, request).await
+        }
         request::TRIGGER_DELETE_FILES
         | request::CLEAN_EXPIRED_CONSUMEQUEUE
         | request::CLEAN_UNUSED_TOPIC
@@ -236,7 +241,11 @@ async fn operate(
 ) -> Result<Answered, Refusal> {
     ledgermq_admin::check_names(&operation)?;
     let operation = GroupRequest::Operation(GroupOperation { operation: Some(operation) });
-    match front.edge().router().call(group, context, &operation).await? {
+    answer_of(group, front.edge().router().call(group, context, &operation).await?)
+}
+
+fn answer_of(group: &GroupName, response: GroupResponse) -> Result<Answered, Refusal> {
+    match response {
         GroupResponse::Operation(GroupOperationResult { result: Some(result) }) => Ok(result),
         GroupResponse::Refused(Refused { code: Code::NotImplemented, .. }) => {
             let remark = format!("broker group {group} is led by an older release; upgrade all brokers");

@@ -17,6 +17,10 @@
 //! (name text, start u8, start value u64). Actions: 0 add, 1 remove, 2 replace by, 3 remove all; RocketMQ's numbers.
 //! Starts: 0 the last message, 1 the first, 2 behind the last, 3 an offset, 4 so many before the end.
 //!
+//! `SeekLite`: as `SyncLite`; the starts also move a consumer group that has read the lite topic before, and then
+//! start 4 counts from its position.
+//!
+//! `ReadLiteParent`: consumer group u32, parent topic u32, reads u8.
 //! `ExpireLite`: parent topic u32, list of lite queues u32.
 //! `SuspendDelivery`: as `ChangeInvisible`; the next delivery does not count as another attempt.
 
@@ -76,7 +80,7 @@ pub struct GroupAttributes {
     pub client_quota: u32,
     /// A reader that takes a lite topic over begins anew.
     pub reset_when_taken_over: bool,
-    /// The group forgets where it was once its last reader has unsubscribed.
+    /// The group begins anew once its last reader has unsubscribed.
     pub reset_on_unsubscribe: bool,
 }
 
@@ -194,6 +198,14 @@ pub struct SyncLite {
     pub lite_topics: Vec<(String, LiteStart)>,
 }
 
+/// Makes a consumer group read all lite topics of a parent, or ends that. Its progress stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadLiteParent {
+    pub consumer_group: ConsumerGroupId,
+    pub topic: TopicId,
+    pub reads: bool,
+}
+
 /// Removes lite topics that have been idle; apply judges each again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpireLite {
@@ -226,6 +238,7 @@ impl Body for AppendLite {
 
 encoded_fields!(SetGroupAttributes { consumer_group, attributes });
 encoded_fields!(SyncLite { consumer_group, topic, client_id, version, action, lite_topics });
+encoded_fields!(ReadLiteParent { consumer_group, topic, reads });
 encoded_fields!(ExpireLite { topic, queues });
 
 numbered_names! { LiteAction }

@@ -1,10 +1,11 @@
 //! Queries of lite topics: plans of receives, who is to be told that a lite
 //! topic was taken over, what has been idle.
 //!
-//! A plan of a client looks at the lite topics it reads and at nothing else, beginning at another one
+//! A plan looks at the lite topics that the client reads, or at the backlog of a group that reads the parent, beginning at another one
 //! each time. Nothing is reserved in memory: a lite topic has hardly ever more than one reader, and
 //! of two receives that plan the same messages apply grants one.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ledgermq_common::clock::UnixMillis;
@@ -18,11 +19,16 @@ use crate::kernel::lite::LITE_QUEUE_MIN;
 use crate::kernel::state::State;
 use crate::names::{ClientHash, ConsumerGroupId, OrderKey, TopicId};
 
+/// 2^32 divided by the golden ratio. Its multiples spread evenly.
+const GOLDEN_RATIO: u32 = 0x9e37_79b9;
+
 #[derive(Debug, Clone, Copy)]
 pub struct LiteReceive {
     pub consumer_group: ConsumerGroupId,
     pub topic: TopicId,
     pub client: ClientHash,
+    /// From all lite topics of the parent, instead of those that the client subscribes to.
+    pub reads_parent: bool,
     pub messages_max: u32,
     /// Records together; a single one may be larger.
     pub bytes_max: u64,
@@ -121,17 +127,27 @@ impl<S: HasDelivery> State<S> {
     /// Per lite topic the offsets that may go now, and whether each was delivered before.
     fn lite_candidates(&self, request: &LiteReceive) -> Option<Vec<(u32, Vec<(u64, bool)>)>> {
         let applied = self.applied_state();
-        let client = applied.delivery().lite.clients.get(&(request.consumer_group, request.client))?;
-        if client.topic != request.topic || client.reads.is_empty() {
-            return None;
-        }
+        let queues: &BTreeSet<u32> = if request.reads_parent {
+            applied.delivery().backlogs.get(&(request.topic, request.consumer_group))?
+        } else {
+            let client = applied.delivery().lite.clients.get(&(request.consumer_group, request.client));
+            &client.filter(|client| client.topic == request.topic)?.reads
+        };
+        let (&lowest, &highest) = queues.first().zip(queues.last())?;
         let attempts_max =
             applied.kernel().consumer_groups.get(&request.consumer_group)?.settings.attempts_max;
         let subscription = applied.delivery().subscriptions.get(&(request.consumer_group, request.topic))?;
         let now = applied.kernel().scalars.now.max(request.now);
-        let first = S::reservations(&self.local).next_first_queue(u32::try_from(client.reads.len()).ok()?);
-        let from = client.reads.iter().nth(first as usize).copied().unwrap_or(LITE_QUEUE_MIN);
-        let in_turn = client.reads.range(from..).chain(client.reads.range(..from));
+        let turn = |count: u32| S::reservations(&self.local).next_first_queue(count);
+        let from = if request.reads_parent {
+            // Concurrent receives begin far apart, so they rarely plan the same lite topics.
+            let share = u64::from(turn(u32::MAX).wrapping_mul(GOLDEN_RATIO));
+            lowest + ((share * u64::from(highest - lowest + 1)) >> 32) as u32
+        } else {
+            let first = turn(u32::try_from(queues.len()).ok()?);
+            queues.iter().nth(first as usize).copied().unwrap_or(LITE_QUEUE_MIN)
+        };
+        let in_turn = queues.range(from..).chain(queues.range(..from));
         let mut left = request.messages_max as usize;
         let mut chosen = Vec::new();
         for &queue in in_turn {
@@ -160,6 +176,56 @@ impl<S: HasDelivery> State<S> {
 
     pub fn group_attributes(&self, group: ConsumerGroupId) -> GroupAttributes {
         self.applied_state().delivery().lite.attributes(group)
+    }
+
+    pub fn reads_parent(&self, group: ConsumerGroupId, topic: TopicId) -> bool {
+        self.applied_state().delivery().reads_parent(group, topic)
+    }
+
+    /// The names of the consumer groups that read all lite topics of a parent.
+    pub fn parent_readers(&self, topic: TopicId) -> Vec<String> {
+        let applied = self.applied_state();
+        let name = |group| Some(applied.kernel().consumer_groups.get(&group)?.name.clone());
+        applied.delivery().parent_readers(topic).filter_map(name).collect()
+    }
+
+    /// The lite topics in which a consumer group has a position, each with its messages.
+    pub fn lite_topics_read(&self, group: ConsumerGroupId, topic: TopicId) -> Vec<(QueueId, Range<u64>)> {
+        let applied = self.applied_state();
+        let read = applied.delivery().subscriptions.get(&(group, topic)).into_iter();
+        let read = read.flat_map(|subscription| subscription.queues.range(LITE_QUEUE_MIN..));
+        let messages = |queue| applied.kernel().lite.range(topic, queue).map(|range| range.min..range.max);
+        read.filter_map(|(&queue, _)| Some((QueueId(queue), messages(queue)?))).collect()
+    }
+
+    /// Up to `max` of the lite topics that a client subscribes to, and the number of all.
+    pub fn lite_subscriptions(
+        &self,
+        group: ConsumerGroupId,
+        client: ClientHash,
+        max: usize,
+    ) -> (Vec<String>, u64) {
+        let applied = self.applied_state();
+        let Some(client) = applied.delivery().lite.clients.get(&(group, client)) else {
+            return (Vec::new(), 0);
+        };
+        let name = |&queue| Some(applied.kernel().lite.topics.get(&(client.topic, queue))?.name.to_string());
+        (client.reads.iter().take(max).filter_map(name).collect(), client.reads.len() as u64)
+    }
+
+    /// The numbers of lite topics and of subscriptions to them.
+    pub fn lite_totals(&self) -> (u64, u64) {
+        let applied = self.applied_state();
+        (applied.kernel().lite.topics.len() as u64, applied.delivery().lite.readers.len() as u64)
+    }
+
+    /// The number of lite topics of a parent, and the names of the consumer groups that are bound to it.
+    pub fn lite_parent_use(&self, topic: TopicId, name: &str) -> (u64, Vec<String>) {
+        let applied = self.applied_state();
+        let bound = applied.delivery().lite.attributes.iter().filter(|(_, of)| of.bind_topic == name);
+        let names =
+            bound.filter_map(|(group, _)| Some(applied.kernel().consumer_groups.get(group)?.name.clone()));
+        (applied.kernel().lite.of_parent(topic).count() as u64, names.collect())
     }
 
     /// Lite topics of a parent in the order they were made, from a queue on, and how long idle ones are
