@@ -28,6 +28,8 @@ pub enum Topic {
     Timers,
     Payments,
     Table,
+    Sessions,
+    Jobs,
 }
 
 impl Topic {
@@ -38,6 +40,8 @@ impl Topic {
             Self::Timers => "timers",
             Self::Payments => "payments",
             Self::Table => "table",
+            Self::Sessions => "sessions",
+            Self::Jobs => "jobs",
         }
     }
 
@@ -47,6 +51,8 @@ impl Topic {
             Self::Orders => "fifo",
             Self::Timers => "delay",
             Self::Payments => "transaction",
+            Self::Sessions => "lite",
+            Self::Jobs => "priority",
         }
     }
 
@@ -57,12 +63,14 @@ impl Topic {
             Self::Timers => Some(Feature::Delays),
             Self::Payments => Some(Feature::Transactions),
             Self::Table => Some(Feature::Keys),
+            Self::Sessions => Some(Feature::Lite),
+            Self::Jobs => Some(Feature::Priorities),
         }
     }
 
     /// Whether MQTT sessions read it.
     pub fn is_bound(self) -> bool {
-        !matches!(self, Self::Orders | Self::Table)
+        !matches!(self, Self::Orders | Self::Table | Self::Sessions | Self::Jobs)
     }
 }
 
@@ -163,13 +171,22 @@ impl Context {
     }
 
     pub fn topics(&self) -> Vec<Topic> {
-        let all = [Topic::Events, Topic::Orders, Topic::Timers, Topic::Payments, Topic::Table];
+        let all = [
+            Topic::Events,
+            Topic::Orders,
+            Topic::Timers,
+            Topic::Payments,
+            Topic::Table,
+            Topic::Sessions,
+            Topic::Jobs,
+        ];
         all.into_iter().filter(|topic| topic.feature().is_none_or(|feature| self.has(feature))).collect()
     }
 
     /// Kafka's partition numbers keep a topic in its broker groups, so a removal needs topics without them.
     pub fn kafka_reads(&self, topic: Topic) -> bool {
         self.has(Feature::Kafka)
+            && !matches!(topic, Topic::Sessions | Topic::Jobs)
             && (!self.has(Feature::RemoveGroup) || matches!(topic, Topic::Events | Topic::Table))
     }
 

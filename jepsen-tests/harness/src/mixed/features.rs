@@ -32,6 +32,10 @@ pub enum Feature {
     Binary,
     /// A FIFO topic with FIFO consumer groups.
     Fifo,
+    /// A parent of lite topics, with subscriptions by name and wildcard groups.
+    Lite,
+    /// A priority topic.
+    Priorities,
     /// A topic of delayed messages.
     Delays,
     /// Delayed messages are recalled, and some are sent again.
@@ -194,7 +198,7 @@ impl Feature {
     pub fn prerequisites(self) -> &'static [Self] {
         match self {
             Grpc | Remoting | Kafka | Mqtt | Http => &[],
-            AutoBatching | JoinedCalls | Streams | Certificates => &[Grpc],
+            AutoBatching | JoinedCalls | Streams | Certificates | Lite | Priorities => &[Grpc],
             Tokens => &[Grpc, Kafka, Mqtt, Http],
             Compression => &[Remoting, Kafka],
             Fifo | Delays | Transactions | Nacks | Reset | Skip => &[Grpc, Http],

@@ -21,6 +21,8 @@ use super::features::Feature::{self, Grpc, Http, Kafka, Mqtt, Remoting};
 pub const DEAD_LETTER_ROLE: &str = "dead-letters";
 /// A reader that begins at the start of a topic when its messages are old. A number follows.
 pub const LATE_ROLE: &str = "late";
+/// A group that reads all lite topics without naming them. Late readers of lite topics do that too.
+pub const WILDCARD_ROLE: &str = "wildcard";
 /// An MQTT session that is offline from the start of the run to its end, since a new one gets no old messages.
 pub const SLEEPER_ROLE: &str = "sleeper";
 /// The consumer group that has dead letters.
@@ -28,19 +30,29 @@ pub const REJECTING_GROUP: &str = "http-reader-events";
 
 /// Returns the consumer groups that lease the messages of the topic.
 pub fn lease_groups(context: &Context, topic: Topic) -> Vec<String> {
-    let protocols = [Grpc, Http].into_iter().filter(|protocol| context.has(*protocol));
+    let protocols = if topic == Topic::Sessions { &[Grpc][..] } else { &[Grpc, Http] };
+    let protocols = protocols.iter().filter(|protocol| context.has(**protocol));
     protocols.map(|protocol| format!("{protocol}-{READER}-{}", topic.name())).collect()
 }
 
 pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     let subscribe = |protocol, role, order| {
         let mut actor = Actor::new(context, protocol, role, topic, READER);
-        if protocol != Kafka && topic != Topic::Table && actor.sometimes(Feature::Filters, 50) {
+        if protocol != Kafka
+            && !matches!(topic, Topic::Table | Topic::Sessions)
+            && actor.sometimes(Feature::Filters, 50)
+        {
             actor.tag = Some("red");
         }
         subscribed(actor, order, None)
     };
     let lease_order = lease_order(topic);
+    if topic == Topic::Sessions {
+        for role in [READER, WILDCARD_ROLE] {
+            tasks.spawn(run(SimpleReader::default(), subscribe(Grpc, role, lease_order)));
+        }
+        return;
+    }
     if context.uses(Feature::Streams) {
         tasks.spawn(run(StreamReader::default(), subscribe(Grpc, READER, lease_order)));
     } else if context.has(Grpc) {
@@ -96,6 +108,10 @@ pub fn start_late(context: &Arc<Context>, topic: Topic, role: &str, tasks: &mut 
         subscribers.push(subscriber);
         (actor, subscriber)
     };
+    if topic == Topic::Sessions {
+        tasks.spawn(run(SimpleReader::default(), subscribe(Grpc, role, lease_order(topic))));
+        return subscribers;
+    }
     if context.has(Grpc) {
         tasks.spawn(run(SimpleReader::default(), subscribe(Grpc, role, lease_order(topic))));
         tasks.spawn(run(TailReader::default(), subscribe(Grpc, &format!("{role}-tail"), Order::Queue)));
@@ -113,7 +129,7 @@ pub fn start_late(context: &Arc<Context>, topic: Topic, role: &str, tasks: &mut 
 }
 
 fn lease_order(topic: Topic) -> Order {
-    if topic == Topic::Orders { Order::Key } else { Order::None }
+    if matches!(topic, Topic::Orders | Topic::Sessions) { Order::Key } else { Order::None }
 }
 
 fn subscribed(actor: Actor, order: Order, reads_until: Option<Duration>) -> (Actor, usize) {

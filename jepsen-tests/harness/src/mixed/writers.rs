@@ -39,6 +39,7 @@ pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
         Topic::Table => &[Grpc, Http, Remoting, Kafka],
         Topic::Timers => &[Grpc, Http, Remoting],
         Topic::Orders | Topic::Payments => &[Grpc, Http],
+        Topic::Sessions | Topic::Jobs => &[Grpc],
     };
     for protocol in protocols.iter().copied().filter(|protocol| context.uses(*protocol)) {
         let (actor, is_transactional) =
@@ -157,9 +158,9 @@ impl<W: Writer> Application<W> {
             key: request.key.clone(),
             tag: request.tag,
             is_ordered: match topic {
-                Topic::Orders | Topic::Table => true,
+                Topic::Orders | Topic::Table | Topic::Sessions => true,
                 Topic::Events => !matches!(protocol, Grpc | Http),
-                Topic::Timers | Topic::Payments => false,
+                Topic::Timers | Topic::Payments | Topic::Jobs => false,
             },
             is_idempotent: protocol != Mqtt || context.has(Feature::Qos2),
             has_id: matches!(protocol, Grpc | Http | Remoting) && !is_auto_batched,

@@ -16,12 +16,14 @@ use super::{
     Decision, HOLD, LEASE, POLL, PROPERTY, Reader, Request, Settlement, Writer, message_id, number_of,
     user_properties,
 };
-use crate::mixed::context::{Actor, Context, Topic};
+use crate::mixed::context::{Actor, Context, READER, Topic};
 use crate::mixed::features::Feature;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The SDK names the broker groups in turn, and only receives for the same one are joined.
 const JOINED_RECEIVES: usize = 8;
+/// Each key belongs to one of these.
+const LITE_TOPICS: [&str; 5] = ["room-0", "room-1", "room-2", "room-3", "room-4"];
 
 /// A client that connects on first use, and then reconnects by itself.
 #[derive(Default)]
@@ -86,6 +88,10 @@ impl Writer for GrpcWriter {
             };
             message.id = (!request.is_auto_batched).then(|| message_id(*number));
             message.message_group = (topic == Topic::Orders).then(|| request.key.clone());
+            let digit = request.key.bytes().last().unwrap_or(0);
+            message.lite_topic = (topic == Topic::Sessions)
+                .then(|| LITE_TOPICS[usize::from(digit) % LITE_TOPICS.len()].to_owned());
+            message.priority = (topic == Topic::Jobs).then_some((digit % 4).into());
             message.deliver_at = request.deliver_at;
             messages.push(message);
         }
@@ -144,7 +150,8 @@ async fn repeat(producer: &Producer, message: Message, context: &Context) {
 }
 
 fn delivery(context: &Context, message: &ReceivedMessage) -> Delivery {
-    let position = format!("{}:{}:{}", message.broker, message.queue_id, message.queue_offset);
+    let queue = message.lite_topic.clone().unwrap_or_else(|| message.queue_id.to_string());
+    let position = format!("{}:{queue}:{}", message.broker, message.queue_offset);
     let (key, properties) = (message.keys.join(" "), message.properties.iter());
     let envelope = Envelope {
         key: Some(key.clone()),
@@ -175,6 +182,10 @@ impl Reader for SimpleReader {
                 none.insert(Sdk::default().client(actor).await?.simple_consumer(options))
             }
         };
+        // Each time, because a subscription ends with its parent, and a restore may lack it.
+        if actor.topic == Topic::Sessions && actor.name.contains(READER) {
+            consumer.subscribe_lite(actor.topic.name(), &LITE_TOPICS).await?;
+        }
         self.held = if actor.sometimes(Feature::JoinedCalls, 50) {
             try_join_all((0..JOINED_RECEIVES).map(|_| consumer.receive(1)))
                 .await?

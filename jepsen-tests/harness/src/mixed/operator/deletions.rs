@@ -247,7 +247,11 @@ impl Operator {
     /// The topics that can be in a broker group that is removed.
     pub(super) fn movable_topics(&self) -> Vec<Topic> {
         let topics = self.context.topics().into_iter();
-        topics.filter(|topic| *topic != Topic::Table && !self.context.kafka_reads(*topic)).collect()
+        topics
+            .filter(|topic| {
+                !matches!(topic, Topic::Table | Topic::Sessions) && !self.context.kafka_reads(*topic)
+            })
+            .collect()
     }
 
     pub(super) async fn census_of_movable_topics(&mut self) -> anyhow::Result<Vec<Stored>> {

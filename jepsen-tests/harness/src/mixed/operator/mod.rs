@@ -27,7 +27,7 @@ use super::clients::kafka_admin::KafkaAdmin;
 use super::context::{Context, READER, Topic, WRITER, has_roles, has_users, password};
 use super::episode::Settings;
 use super::features::{self, Feature};
-use super::readers::lease_groups;
+use super::readers::{WILDCARD_ROLE, lease_groups};
 use crate::operate::files;
 use crate::operate::plan::Interruption;
 use crate::operate::site::{Site, administrator, group_name, is_backup_overtaken};
@@ -149,7 +149,26 @@ impl Operator {
                 .await?;
             }
         }
+        self.create_wildcard_group(WILDCARD_ROLE).await?;
         self.prepare_ballast().await
+    }
+
+    async fn create_wildcard_group(&mut self, role: &str) -> anyhow::Result<()> {
+        if !self.context.has(Feature::Lite) {
+            return Ok(());
+        }
+        let group = format!("{}-{role}-{}", Feature::Grpc, Topic::Sessions.name());
+        self.admin(&format!("group set {group} lite.sub.wildcard=true max.attempts=1000")).await
+    }
+
+    /// Whether the step applies to a parent of lite topics, whose queues are fixed and empty.
+    fn fits_lite_topics(&self, step: Feature) -> bool {
+        match step {
+            Feature::CreateAgain | Feature::Recreate | Feature::Quotas | Feature::DenyRule => true,
+            // A reset does not reach the lite topics of a new parent before the group has subscribed again.
+            Feature::Reset => !self.context.has(Feature::Recreate),
+            _ => false,
+        }
     }
 
     pub async fn step(&mut self, at: Duration, feature: Feature) -> anyhow::Result<()> {
@@ -163,7 +182,9 @@ impl Operator {
         };
         self.dice = features::dice(self.context.seed, &format!("{feature} at {at:?}"));
         // All protocols meet in `events`, so it gets at least half of the steps.
-        let any = self.choose(&self.context.topics());
+        let mut topics = self.context.topics();
+        topics.retain(|topic| *topic != Topic::Sessions || self.fits_lite_topics(feature));
+        let any = self.choose(&topics);
         let (topic, user) = (self.choose(&[Topic::Events, any]), self.choose(&[READER, READER, WRITER]));
         let Broker(leader) = self.site.cluster.wait_leader(1, self.site.shell.timeout).await? else {
             bail!("the leader is not a broker")
@@ -179,7 +200,7 @@ impl Operator {
             }
             Feature::Spread => {
                 self.is_spread = true;
-                for topic in self.context.topics() {
+                for topic in topics {
                     self.move_keys(
                         topic,
                         &format!("topic spread {} {}", topic.name(), self.groups_of(topic)),
@@ -273,6 +294,10 @@ impl Operator {
     fn groups_of(&self, topic: Topic) -> String {
         let cannot_leave = topic == Topic::Table || self.context.kafka_reads(topic);
         let end = match self.is_spread {
+            // Lite topics cannot move.
+            _ if topic == Topic::Sessions => {
+                2 + u32::from(self.context.has(Feature::TwoGroups) && !self.context.has(Feature::RemoveGroup))
+            }
             false => 2,
             true if cannot_leave && self.context.has(Feature::RemoveGroup) => self.last_group,
             true => return String::new(),

@@ -154,6 +154,7 @@ impl Operator {
                 self.admin(&format!("group set {group} --fifo true")).await?;
             }
         }
+        self.create_wildcard_group(&role).await?;
         context.log("", format!("the readers {role} begin"));
         for topic in context.topics() {
             subscribers.extend(readers::start_late(&context, topic, &role, &mut tasks));
