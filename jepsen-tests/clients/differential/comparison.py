@@ -9,7 +9,7 @@ from recordings import Results
 
 HERE = Path(__file__).resolve().parent
 ACCEPTED = HERE / "accepted.toml"
-MANUAL = HERE.parents[2] / "docs/reference/rocketmq-4.md"
+MANUALS = [HERE.parents[2] / "docs/reference" / page for page in ("rocketmq-4.md", "compatibility.md")]
 HEADING = "Differences from RocketMQ"
 ABSENT = "(absent)"
 WHOLE_CASE = "(case)"
@@ -36,7 +36,7 @@ class Accepted:
     value: str
     rocketmq: str
     ledgermq: str
-    release: str = ".*"
+    release: str = r"[\d.]+"
     depends_on_deployment: bool = False
 
     def covers(self, difference: Difference) -> bool:
@@ -63,9 +63,9 @@ def differences(release: str, recorded: Results, observed: Results) -> list[Diff
 
 
 def documented() -> set[str]:
-    """Returns the names in the manual's table of differences whose row has all four columns filled."""
-    section = re.search(rf"(?ms)^#+ {HEADING}\n(.*?)(?=^#|\Z)", MANUAL.read_text())
-    lines = section[1].splitlines() if section else []
+    """Returns the names in the manual's tables of differences whose row has all four columns filled."""
+    sections = (re.search(rf"(?ms)^#+ {HEADING}\n(.*?)(?=^#|\Z)", manual.read_text()) for manual in MANUALS)
+    lines = [line for section in sections if section for line in section[1].splitlines()]
     rows = ([cell.strip(" `") for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines)
     return {row[0] for row in rows if len(row) == 4 and all(row)}
 
@@ -89,5 +89,5 @@ def problems(found: list[Difference], releases: list[str], whole: bool) -> list[
             if whole and re.fullmatch(entry.release, release) and not (occurs or entry.depends_on_deployment):
                 listed.append(f"{release} no longer differs in this way; update {ACCEPTED.name}: {entry}")
     for name in sorted({entry.name for entry in accepted} - documented()):
-        listed.append(f'the accepted difference "{name}" has no row under "{HEADING}" in {MANUAL.name}')
+        listed.append(f'the accepted difference "{name}" has no row under "{HEADING}" in the manual')
     return listed

@@ -28,8 +28,8 @@ def record(release: str, cases: str, logs: Path) -> bool:
     unstable: list[str] = []
     selected = cases
     for run in range(RUNS_MAX):
-        with programs.rocketmq(release) as name_server:
-            results = programs.run_cases([release], name_server, selected, logs)[release]
+        with programs.rocketmq(release) as servers:
+            results = programs.run_cases([release], servers, selected, logs)[release]
         for case, values in results.items():
             if "aborted" not in values and any(values == other.get(case) for other in earlier):
                 stable[case] = values
@@ -51,9 +51,9 @@ def record(release: str, cases: str, logs: Path) -> bool:
     return not unstable
 
 
-def compare(releases: list[str], name_server: str, cases: str, logs: Path) -> bool:
+def compare(releases: list[str], servers: programs.Servers, cases: str, logs: Path) -> bool:
     """Prints every problem, and returns whether there was none."""
-    observed = programs.run_cases(releases, name_server, cases, logs)
+    observed = programs.run_cases(releases, servers, cases, logs)
     found: list[comparison.Difference] = []
     for release in releases:
         recorded = {case: values for case, values in recordings.read(release).items() if re.search(cases, case)}
@@ -64,7 +64,7 @@ def compare(releases: list[str], name_server: str, cases: str, logs: Path) -> bo
         if again := sorted({difference.case for difference in differing}):
             print(*(f"first run: {difference}" for difference in differing), sep="\n")
             (logs / "again").mkdir(exist_ok=True)
-            observed[release] |= programs.run_cases([release], name_server, exactly(again), logs / "again")[release]
+            observed[release] |= programs.run_cases([release], servers, exactly(again), logs / "again")[release]
         found += comparison.differences(release, recorded, observed[release])
     problems = comparison.problems(found, releases, whole=not cases)
     count = sum(map(len, observed.values()))
@@ -83,6 +83,7 @@ def main() -> int:
         default=os.environ.get("NAMESRV_ADDR"),
         help="compare with a running test cluster of one broker group (default: $NAMESRV_ADDR)",
     )
+    parser.add_argument("--endpoint", default="", help="the gRPC address of that cluster, for the gRPC cases")
     parser.add_argument("--logs", type=Path, default=programs.ROOT / "target/differential", metavar="DIR")
     arguments = parser.parse_args()
     releases = [arguments.release] if arguments.release else list(programs.CLIENTS)
@@ -92,11 +93,15 @@ def main() -> int:
             return 0 if all(list(pool.map(lambda one: record(one, arguments.cases, arguments.logs), releases))) else 1
     if not (arguments.ledgermq or arguments.name_server):
         parser.error("compare needs --ledgermq or --name-server")
+    if not (arguments.ledgermq or arguments.endpoint):
+        if arguments.release == programs.GRPC:
+            parser.error(f"--release {programs.GRPC} needs --ledgermq or --endpoint")
+        releases = [release for release in releases if release != programs.GRPC]
     with ExitStack() as stack:
-        name_server = arguments.name_server
+        servers = programs.Servers(arguments.name_server, arguments.endpoint)
         if arguments.ledgermq:
-            name_server = stack.enter_context(programs.ledgermq(arguments.ledgermq, arguments.logs))
-        return 0 if compare(releases, name_server, arguments.cases, arguments.logs) else 1
+            servers = stack.enter_context(programs.ledgermq(arguments.ledgermq, arguments.logs))
+        return 0 if compare(releases, servers, arguments.cases, arguments.logs) else 1
 
 
 if __name__ == "__main__":

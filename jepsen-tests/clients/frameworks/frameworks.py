@@ -34,6 +34,11 @@ def framework(name: str) -> list[str]:
     return [*command, *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED), main_class]
 
 
+def starter(protocol: str) -> list[str]:
+    folder, main_class = HERE / "starters", f"{protocol.title()}Application"
+    return [*java(folder, [folder / "Application.java", folder / f"{main_class}.java"], protocol), main_class]
+
+
 def kafkajs() -> list[str]:
     files = [HERE / "node" / name for name in ["package.json", "package-lock.json", "with_kafkajs.js"]]
 
@@ -59,7 +64,8 @@ CLIENTS: dict[str, Callable[[], list[str]]] = {
     "kafkajs": kafkajs,
     "sarama": sarama,
 }
-CHECKS = CLIENTS | {name: partial(framework, name) for name in FRAMEWORKS}
+STARTERS = {f"starter-{protocol}": partial(starter, protocol) for protocol in ["remoting", "grpc"]}
+CHECKS = CLIENTS | {name: partial(framework, name) for name in FRAMEWORKS} | STARTERS
 # What every program of CLIENTS must print, in any order. README.md describes their scenario.
 OBSERVATIONS = [
     *(f"member {n // 20} read {n % 2}@{n // 2} time {n} key-{n} value-{n} header-{n}" for n in range(40)),
@@ -73,9 +79,15 @@ def run(check: str, arguments: argparse.Namespace) -> None:
     command, prefix = CHECKS[check](), f"{check}-{secrets.token_hex(4)}-"
     variables = {"KAFKA_BOOTSTRAP": arguments.bootstrap, "KAFKA_PREFIX": prefix, "SPARK_LOCAL_IP": "127.0.0.1"}
     variables |= {"KAFKA_TIME": str(int(time.time() * 1000)), "ROCKETMQ_NAME_SERVER": arguments.name_server}
+    admin, topic = [arguments.ledgermq, "admin", "--endpoint", arguments.endpoint], f"{prefix}orders"
     if check == "flink" and not arguments.apache_kafka:
-        admin = [arguments.ledgermq, "admin", "--endpoint", arguments.endpoint]
-        subprocess.run([*admin, "topic", "create", f"{prefix}orders", "--type", "transaction"], check=True)
+        subprocess.run([*admin, "topic", "create", topic, "--type", "transaction"], check=True)
+        variables["ROCKETMQ_ENDPOINTS"] = arguments.endpoint
+    if check in STARTERS:
+        subprocess.run([*admin, "topic", "create", topic], check=True)
+    if check == "starter-grpc":
+        subprocess.run([*admin, "topic", "set", topic, "message.type=MIXED"], check=True)
+        subprocess.run([*admin, "group", "set", topic, "fifo=true"], check=True)
         variables["ROCKETMQ_ENDPOINTS"] = arguments.endpoint
     with tempfile.TemporaryDirectory() as home:
         variables["JDK_JAVA_OPTIONS"] = f'"-Duser.home={home}" "-Djava.io.tmpdir={home}"'
@@ -98,7 +110,7 @@ def main() -> None:
     parser.add_argument("--bootstrap", default="127.0.0.1:9092", metavar="HOST:PORT,...", help="for Kafka clients")
     parser.add_argument("--name-server", default="127.0.0.1:9876", metavar="HOST:PORT", help="for RocketMQ 4 clients")
     parser.add_argument("--endpoint", default="127.0.0.1:8081", metavar="HOST:PORT", help="for RocketMQ 5 clients")
-    parser.add_argument("--ledgermq", default="ledgermq", metavar="BINARY", help="creates Flink's TRANSACTION topic")
+    parser.add_argument("--ledgermq", default="ledgermq", metavar="BINARY", help="creates the topics of some checks")
     parser.add_argument("--apache-kafka", action="store_true", help="Flink reads from a Kafka producer instead")
     arguments = parser.parse_args()
     for check in arguments.checks:

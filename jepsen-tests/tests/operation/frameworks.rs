@@ -50,6 +50,11 @@ async fn spring_cloud_stream_works_with_the_kafka_and_rocketmq_binders() -> Resu
 }
 
 #[tokio::test]
+async fn the_spring_boot_starters_of_rocketmq_work_over_remoting_and_grpc() -> Result<()> {
+    check(&["starter-remoting", "starter-grpc"], JAVA).await
+}
+
+#[tokio::test]
 async fn the_log_appenders_of_rocketmq_store_every_event() -> Result<()> {
     check(&["appenders"], JAVA).await
 }

@@ -277,6 +277,10 @@ final class Case extends Observations {
         return push(inbox -> { });
     }
 
+    void onClose(Runnable shutdown) {
+        shutdowns.push(shutdown);
+    }
+
     void close() {
         shutdowns.forEach(Runnable::run);
     }

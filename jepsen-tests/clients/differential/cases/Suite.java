@@ -5,6 +5,7 @@ import java.util.List;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 import java.util.regex.Pattern;
 
 /**
@@ -45,8 +46,7 @@ public final class Suite {
     }
 
     public static void main(String[] arguments) {
-        try (PrintWriter output = new PrintWriter(arguments[1], StandardCharsets.UTF_8)) {
-            Suite suite = new Suite();
+        run(arguments, suite -> {
             // The longest waits come first.
             Transactions.addTo(suite);
             Retries.addTo(suite);
@@ -63,6 +63,14 @@ public final class Suite {
             Topics.addTo(suite);
             Groups.addTo(suite);
             Brokers.addTo(suite);
+        });
+    }
+
+    /** Runs the cases that {@code cases} adds, and ends the process. */
+    static void run(String[] arguments, Consumer<Suite> cases) {
+        try (PrintWriter output = new PrintWriter(arguments[1], StandardCharsets.UTF_8)) {
+            Suite suite = new Suite();
+            cases.accept(suite);
             suite.run(arguments[0], Pattern.compile(arguments[2]), arguments[3].equals("alone"), output);
         } catch (Throwable thrown) {
             thrown.printStackTrace();
