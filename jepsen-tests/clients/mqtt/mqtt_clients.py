@@ -359,6 +359,19 @@ def client_ids_and_limits_in_connack():
 
 
 @scenario
+def a_publisher_beyond_the_receive_maximum_is_not_disconnected():
+    count = differs(ledgermq=1024, mosquitto=20) + 1
+    publishes = b"".join(b"\x34\x09\0\x04many" + number.to_bytes(2, "big") + b"\0" for number in range(1, count + 1))
+    with socket.create_connection(("127.0.0.1", next(PORTS)), WITHIN_S) as connection:
+        connection.sendall(b"\x10\x0d\0\x04MQTT\x05\x02\0\x3c\0\0\0" + publishes)
+        with connection.makefile("rb") as stream:
+            packets = [stream.read(1) + stream.read(stream.read(1)[0]) for _ in range(1 + count)]
+            connection.sendall(b"\xc0\0")
+            same(stream.read(2), b"\xd0\0")
+    same(packets[-1], b"\x50" + count.to_bytes(2, "big") + differs(ledgermq=b"", mosquitto=b"\x97"))
+
+
+@scenario
 def violations_and_silence_close_the_connection():
     def connect(keep_alive_s):
         return b"\x10\x0c\0\x04MQTT\x04\x02\0" + bytes([keep_alive_s]) + b"\0\0"

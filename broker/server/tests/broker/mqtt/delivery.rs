@@ -27,6 +27,24 @@ fn packets_that_are_sent_at_once_and_followed_by_a_close_take_effect_in_order() 
 }
 
 #[test]
+fn a_publisher_that_exceeds_the_receive_maximum_stays_connected_and_loses_nothing() {
+    const MESSAGES: u16 = 1_025;
+    let cluster = start(1);
+    let node = &cluster.nodes[0];
+    let mut subscriber = Mqtt::connect(node, &transient("subscriber"));
+    subscriber.subscribe("a", Qos::AtLeastOnce);
+    let (mut publisher, connack) = Mqtt::accepted(node, &transient("publisher"));
+    assert!(connack.properties.contains(&Property::ReceiveMaximum(MESSAGES - 1)));
+    publisher.send_all(
+        (1..=MESSAGES).map(|id| Packet::Publish(message("a", id.to_string(), Qos::ExactlyOnce, id))),
+    );
+    (1..=MESSAGES).for_each(|id| assert_eq!(publisher.next(), Some(Packet::PubRec(Ack::new(id)))));
+    publisher.send_all((1..=MESSAGES).map(|id| Packet::PubRel(Ack::new(id))));
+    (1..=MESSAGES).for_each(|id| assert_eq!(publisher.next(), Some(Packet::PubComp(Ack::new(id)))));
+    (1..=MESSAGES).for_each(|id| assert_eq!(subscriber.receive(), id.to_string()));
+}
+
+#[test]
 fn a_subscriber_that_does_not_read_delays_nobody_and_loses_nothing() {
     let cluster = start(1);
     let node = &cluster.nodes[0];
