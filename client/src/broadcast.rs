@@ -123,6 +123,21 @@ enum Batch {
     Failed(PullError),
 }
 
+struct Batches {
+    /// The part of a batch that the last receive did not want.
+    rest: Option<Batch>,
+    following: mpsc::Receiver<Batch>,
+}
+
+impl Batches {
+    async fn next(&mut self) -> Option<Batch> {
+        match self.rest.take() {
+            Some(rest) => Some(rest),
+            None => self.following.recv().await,
+        }
+    }
+}
+
 /// Receives every message of a topic, independently of the other instances of its group.
 ///
 /// If it is dropped without [`Self::close`], the messages since the last commit are received again after a
@@ -130,7 +145,7 @@ enum Batch {
 pub struct BroadcastConsumer {
     pull: PullConsumer,
     options: Arc<BroadcastOptions>,
-    batches: tokio::sync::Mutex<mpsc::Receiver<Batch>>,
+    batches: tokio::sync::Mutex<Batches>,
     progress: Mutex<Progress>,
     /// Held while committing: of two commits of a queue the later must not arrive first.
     committing: tokio::sync::Mutex<()>,
@@ -178,7 +193,7 @@ impl BroadcastConsumer {
         Ok(Self {
             pull,
             options,
-            batches: tokio::sync::Mutex::new(batches),
+            batches: tokio::sync::Mutex::new(Batches { rest: None, following: batches }),
             progress: Mutex::new(progress),
             committing: tokio::sync::Mutex::new(()),
             look_again,
@@ -198,6 +213,14 @@ impl BroadcastConsumer {
     ///
     /// No message is lost if the future is dropped.
     pub async fn receive(&self) -> Result<Vec<PulledMessage>, PullError> {
+        self.receive_at_most(usize::MAX).await
+    }
+
+    /// As [`Self::receive`], and returns at most `max` messages. The others are not committed, and come next.
+    pub async fn receive_at_most(&self, max: usize) -> Result<Vec<PulledMessage>, PullError> {
+        if max == 0 {
+            return Ok(Vec::new());
+        }
         if self.progress.lock().committed_at.elapsed() >= self.options.commit_interval
             && let Err(error) = self.commit().await
         {
@@ -207,8 +230,17 @@ impl BroadcastConsumer {
         let until = Instant::now() + self.options.await_duration;
         let mut batches = self.batches.lock().await;
         loop {
-            let Ok(Some(batch)) = timeout_at(until, batches.recv()).await else { return Ok(Vec::new()) };
+            let Ok(Some(batch)) = timeout_at(until, batches.next()).await else { return Ok(Vec::new()) };
             match batch {
+                Batch::Read(queue, mut pulled) if pulled.messages.len() > max => {
+                    let messages = Vec::from_iter(pulled.messages.drain(..max));
+                    // Without its offset, a restart repeats the whole batch.
+                    if let Ok(offset) = u64::try_from(pulled.messages[0].queue_offset) {
+                        self.progress.lock().handed_out.insert(queue.clone(), offset);
+                    }
+                    batches.rest = Some(Batch::Read(queue, pulled));
+                    return Ok(messages);
+                }
                 Batch::Read(queue, pulled) => {
                     self.progress.lock().handed_out.insert(queue, pulled.next_offset);
                     if !pulled.messages.is_empty() {

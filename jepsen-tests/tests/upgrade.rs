@@ -148,6 +148,33 @@ async fn a_secret_file_with_a_byte_order_mark_works_with_brokers_of_both_release
     bed.passed().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_search_through_nodes_of_both_releases_finds_every_match_or_counts_what_it_may_have_missed()
+-> Result<()> {
+    let (old, [of_new, of_old, another_old]) = (released::binary(released::FIFTH)?, NODES);
+    let mut bed =
+        Bed::stable(|plan| plan.binaries = [of_old, another_old].map(|member| (member, old.clone())).into())
+            .await?;
+    bed.admin(&["topic", "create", "names"])?;
+    let producer =
+        Client::connect(&bed.cluster.broker_access_points(), bed.cluster.options()).await?.producer();
+    for body in [r#"{"name":"Müller"}"#, r#"{"name":"M\u00fcller"}"#] {
+        producer.send(Message::new("names", body)).await?;
+    }
+    let (group, _) = bed.cluster.group_and_term(1).await?;
+    for (leader, asked, matches, unread) in
+        [(of_old, of_new, 1, 2), (of_old, of_old, 1, 2), (of_new, of_old, 2, 2), (of_new, of_new, 2, 0)]
+    {
+        bed.cluster.transfer(&group, leader).await?;
+        let found =
+            bed.admin_at(&bed.cluster.access_point(asked)?, &["message", "search", "names", "Müller"])?;
+        let is_right =
+            found["messages"].as_array().map(Vec::len) == Some(matches) && found["unread"] == unread;
+        ensure!(is_right, "{leader} leads, {asked} is asked: {found}");
+    }
+    bed.passed().await
+}
+
 /// From the old binary to the new one and back, node by node, while the unmodified SDK sends and receives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_rolled_to_this_release_and_back_without_a_failed_send() -> Result<()> {

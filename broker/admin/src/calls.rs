@@ -65,7 +65,8 @@ macro_rules! admin_calls {
         query_messages(QueryMessagesRequest) -> QueryMessagesResponse { plain messages::query }
         skip_messages(SkipMessagesRequest) -> SkippedMessages { audited skip::skip }
         preview_skip(SkipMessagesRequest) -> SkippedMessages { plain skip::preview }
-        search_messages(SearchMessagesRequest) -> MessageSearchPage { plain search::search }
+        search_messages(SearchMessagesRequest) -> MessageSearchPage { plain search::messages }
+        search_bodies(SearchMessagesRequest) -> BodySearchPage { plain search::bodies }
         show_message_count(ShowMessageCountRequest) -> MessageCount { plain search::count }
         show_decoded_message(ShowDecodedMessageRequest) -> DecodedMessage { plain decode::show }
         tail_messages(TailMessagesRequest) -> TailPage { plain tail::page }

@@ -206,6 +206,7 @@ outcomes! {
     ResetPreview(wire::ResetPreview),
     Retention(wire::RetentionPart),
     ScannedBodies(wire::ScannedBodies),
+    SearchedStep(wire::SearchedStep),
     Skipped(wire::SkippedInQueue),
     Tail(wire::TailPart),
     Trace(wire::TraceMessageResponse),

@@ -327,8 +327,13 @@ function tail(card) {
 
 // Search in bodies
 
+/** @param {Element} row */
+function storedAt(row) {
+  return Date.parse(row.querySelector("time")?.dateTime ?? "");
+}
+
 /**
- * Follows the link to the next step and appends its rows, until a step has no such link or the user stops.
+ * Follows the link to the next step and adds its rows, until a step has no such link or the user stops.
  * @param {HTMLElement} card
  */
 function search(card) {
@@ -347,7 +352,10 @@ function search(card) {
     if (response.redirected || !fresh) throw new Error(`status ${response.status}`);
     if (signal.aborted) return false;
     const [rows] = all("tbody", card);
-    rows.append(...all("tbody tr", fresh));
+    // The newest first. The rows that are there do not move, so they keep the focus.
+    for (const row of all("tbody tr", fresh).reverse()) {
+      rows.insertBefore(row, [...rows.children].find((other) => storedAt(other) <= storedAt(row)) ?? null);
+    }
     all("[data-rows]", card).forEach((table) => (table.hidden = rows.children.length === 0));
     // The first reason stays, because a later step may have none.
     if (!card.querySelector("[data-reason]")) all("[data-reasons]", card)[0].append(...all("[data-reason]", fresh));

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use ledgermq_admin::json_text;
 use ledgermq_common::body::inflate;
 use ledgermq_proto::admin::QueriedMessage;
 use ledgermq_proto::rocketmq::Encoding;
@@ -10,7 +11,6 @@ use ledgermq_proto::rocketmq::Encoding;
 pub const SHOWN_BYTES_MAX: usize = 64 * 1024;
 /// The bytes of a body that a list shows.
 pub const PREVIEW_BYTES: usize = 200;
-const INDENT_LEVELS_MAX: usize = 20;
 
 /// The beginning of a body, decompressed if possible.
 pub struct Body {
@@ -60,35 +60,9 @@ impl Body {
         text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\r' | '\t')).then_some(text)
     }
 
-    /// Changes only white space, so large numbers, the order of members and duplicate names stay as they are.
+    /// `None` unless the body is an object or an array.
     pub fn json(&self) -> Option<String> {
-        let text = self.text()?;
-        serde_json::from_str::<serde_json::Value>(text)
-            .ok()
-            .filter(|value| value.is_object() || value.is_array())?;
-        let (mut indented, mut depth) = (String::new(), 0_usize);
-        let (mut is_in_string, mut is_escaped, mut previous) = (false, false, ' ');
-        for c in text.chars() {
-            if is_in_string {
-                (is_in_string, is_escaped) = (is_escaped || c != '"', !is_escaped && c == '\\');
-                indented.push(c);
-                continue;
-            }
-            if c.is_whitespace() {
-                continue;
-            }
-            let (opened, closes) = (matches!(previous, '{' | '['), matches!(c, '}' | ']'));
-            depth = (depth + usize::from(opened)).saturating_sub(usize::from(closes));
-            if opened != closes || previous == ',' {
-                indented.push('\n');
-                indented.push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
-            } else if previous == ':' {
-                indented.push(' ');
-            }
-            indented.push(c);
-            (is_in_string, previous) = (c == '"', c);
-        }
-        Some(indented)
+        json_text::json_in(self.text()?.as_bytes()).map(json_text::indented)
     }
 
     pub fn hex(&self) -> String {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ledgermq_admin::{ErrorKind, Result};
+use ledgermq_admin::{Cluster, ErrorKind, Result};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::CallContext;
 use ledgermq_http::{Problem, Web};
@@ -57,6 +57,11 @@ impl Admin {
         let caller = self.caller().map_err(denied)?;
         self.calls.fetch_add(1, Ordering::Relaxed);
         Ok(CallContext { deadline: Instant::now() + self.timeout, ..caller.clone() })
+    }
+
+    /// For one step that is no call of the admin API. The leaders authorize what it reads.
+    pub fn cluster(&self) -> Result<Cluster> {
+        self.web.admin().query(&self.context()?, &[])
     }
 
     /// The value of the `Server-Timing` header, which a browser's developer tools show.

@@ -26,6 +26,7 @@ mod layout;
 mod page;
 mod pages;
 mod params;
+mod previews;
 mod widgets;
 
 use axum::Router;

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use anyhow::Context as _;
 use clap::{Args, value_parser};
 use indicatif::{ProgressBar, ProgressStyle};
 use ledgermq_client::Admin;
@@ -20,10 +21,11 @@ const BODY_SHOWN_CHARS: usize = 80;
 #[derive(Debug, Args)]
 pub struct SearchArgs {
     topic: String,
-    /// Text that the body contains, with the same case. With --field, the whole value of that field.
+    /// Text that the body contains once it is decoded, with the same case. With --field, the whole value of that
+    /// field; 250 also matches 250.00.
     #[arg(required_unless_present = "field")]
     text: Option<String>,
-    /// Field of a JSON body, such as customer.id or items.0.sku. Without a text, any value matches.
+    /// Field of a JSON, Avro or Protobuf body, such as customer.id or items.0.sku. Without a text, any value matches.
     #[arg(long)]
     field: Option<String>,
     /// Earliest store time, inclusive: 2026-12-18T10:00 in UTC, 2h for two hours ago, or Unix time.
@@ -59,6 +61,7 @@ pub async fn run(admin: &Admin, arguments: SearchArgs) -> anyhow::Result<(String
     let bar = ProgressBar::no_length().with_style(style.progress_chars("=> "));
     let mut sum = wire::MessageSearchPage { next: after.unwrap_or_default(), ..Default::default() };
     let (mut interrupt, mut has_page) = (pin!(tokio::signal::ctrl_c()), false);
+    let mut excerpts = Vec::new();
     let stop = loop {
         let request = wire::SearchMessagesRequest {
             after: sum.next.clone(),
@@ -66,12 +69,16 @@ pub async fn run(admin: &Admin, arguments: SearchArgs) -> anyhow::Result<(String
             max_searched: (max_searched - sum.searched).try_into().unwrap_or(u32::MAX),
             ..request.clone()
         };
-        let page = tokio::select! {
-            page = admin.search_messages(request) => page.inspect_err(|_| bar.finish_and_clear())?,
+        let found = tokio::select! {
+            found = admin.search_bodies(request) => found.inspect_err(|_| bar.finish_and_clear())?,
             _ = &mut interrupt => break "it was interrupted",
         };
+        let page = found.page.context("the response has no page")?;
         (sum.next, sum.searched, sum.total, sum.unread) = (page.next, page.searched, page.total, page.unread);
         sum.messages.extend(page.messages);
+        excerpts.extend(found.excerpts.into_iter().map(Some));
+        // An older release returns none.
+        excerpts.resize(sum.messages.len(), None);
         has_page = true;
         if sum.unread_reason.is_empty() {
             sum.unread_reason = page.unread_reason;
@@ -91,7 +98,7 @@ pub async fn run(admin: &Admin, arguments: SearchArgs) -> anyhow::Result<(String
     anyhow::ensure!(has_page, "the search was interrupted before its first result");
     output::note(format_args!(
         "searched {} of {} messages; {} match",
-        sum.searched,
+        sum.searched.saturating_sub(sum.unread),
         sum.total,
         sum.messages.len()
     ));
@@ -107,26 +114,30 @@ pub async fn run(admin: &Admin, arguments: SearchArgs) -> anyhow::Result<(String
             sum.next
         ));
     }
-    Ok(shown(&sum))
+    Ok(shown(&sum, &excerpts))
 }
 
-fn shown(sum: &wire::MessageSearchPage) -> (String, Value) {
-    let (mut table, mut rows) = (table(&["message id", "position", "stored", "body"]), Vec::new());
-    for message in &sum.messages {
-        let mut row = as_json(message);
-        let start = String::from_utf8_lossy(&message.body);
+/// The table is in the order of the store times. The JSON is in that of the search, which goes queue by queue.
+fn shown(sum: &wire::MessageSearchPage, excerpts: &[Option<wire::Excerpt>]) -> (String, Value) {
+    let (mut lines, mut rows) = (Vec::new(), Vec::new());
+    for (message, excerpt) in sum.messages.iter().zip(excerpts) {
+        let (mut row, start) = (as_json(message), String::from_utf8_lossy(&message.body));
         row["body_start"] = start.as_ref().into();
+        let body = match excerpt {
+            Some(wire::Excerpt { before, matched, after }) => {
+                row["excerpt"] = json!({ "before": before, "matched": matched, "after": after });
+                format!("{before}{matched}{after}")
+            }
+            None => start.chars().take(BODY_SHOWN_CHARS).collect(),
+        };
         rows.push(row);
-        table.add_row([
-            message.message_id.clone(),
-            format!("{}:{}:{}", message.group, message.queue, message.offset()),
-            date_of(UnixMillis(message.stored_ms())),
-            start
-                .chars()
-                .take(BODY_SHOWN_CHARS)
-                .map(|letter| if letter.is_control() { ' ' } else { letter })
-                .collect(),
-        ]);
+        lines.push((message, body.replace(char::is_control, " ")));
+    }
+    lines.sort_by_key(|(message, _)| message.stored_ms);
+    let mut table = table(&["message id", "position", "stored", "body"]);
+    for (message, body) in lines {
+        let position = format!("{}:{}:{}", message.group, message.queue, message.offset());
+        table.add_row([message.message_id.clone(), position, date_of(UnixMillis(message.stored_ms())), body]);
     }
     let value = json!({
         "messages": rows, "searched": sum.searched, "total": sum.total, "unread": sum.unread,

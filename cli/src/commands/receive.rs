@@ -46,7 +46,7 @@ pub struct ReceiveArgs {
     /// retained message), or a store time: 2026-12-18T10:00 in UTC, 2h for two hours ago.
     #[arg(long, default_value = "newest", value_parser = start, value_name = "START", requires = "broadcast")]
     from: Position,
-    /// Stop after this many messages. With --broadcast, the rest of the last batch is printed too.
+    /// Stop after this many messages.
     #[arg(long, default_value_t = 1)]
     count: usize,
     /// Stop when no message has arrived for this long.
@@ -146,9 +146,8 @@ async fn broadcast(arguments: &ReceiveArgs, instance: &str) -> anyhow::Result<Ex
     let consumer = client.broadcast_consumer(options).await?;
     let mut received = 0;
     let mut deadline = Instant::now() + wait;
-    // A receive may bring a few more than asked for; they count as received.
     while received < arguments.count && Instant::now() < deadline {
-        for message in consumer.receive().await? {
+        for message in consumer.receive_at_most(arguments.count - received).await? {
             if !print_pulled(&message, arguments.json)? {
                 return Ok(ExitCode::SUCCESS);
             }

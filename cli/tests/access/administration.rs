@@ -90,6 +90,7 @@ rows! {
     query_messages READ_ANY_TOPIC,
         QueryMessagesRequest { topic: made(), by: Some(By::Record(wire::Record { group: group(), physical_offset: 0 })) };
     search_messages READ_TOPIC, SearchMessagesRequest { topic: made(), text: made() };
+    search_bodies READ_TOPIC, SearchMessagesRequest { topic: made(), text: made() };
     show_message_count LOOK_AT_TOPIC, ShowMessageCountRequest { topic: made() };
     show_decoded_message READ_TOPIC, ShowDecodedMessageRequest { topic: made() };
     tail_messages READ_TOPIC, TailMessagesRequest { topic: made() };

@@ -111,6 +111,42 @@ async fn tail_selects_by_offset_and_filter_and_decodes() {
 }
 
 #[tokio::test]
+async fn a_broadcast_instance_stops_at_its_count_and_resumes_with_the_next_message() {
+    let (shell, _cluster) = start(|_| {}).await;
+    shell.run("topic create prices --queues 1 --group group-1");
+    assert!(shell.pipe(numbers(0..20).as_bytes(), "send --topic prices --lines").is_success);
+    for range in [0..3, 3..4, 4..20] {
+        let line = format!(
+            "receive --topic prices --group caches --broadcast a --from oldest --count {}",
+            range.len()
+        );
+        assert_eq!(shell.run(&line), numbers(range));
+    }
+}
+
+#[tokio::test]
+async fn a_search_prints_the_matches_by_time_and_does_not_count_a_binary_body_as_searched() {
+    let (shell, _cluster) = start(|_| {}).await;
+    shell.run("topic create orders --queues 4");
+    let padding = "x".repeat(600);
+    for number in 0..8 {
+        shell.run(&format!(
+            r#"send --topic orders --body {{"padding":"{padding}","name":"M\u00fcller{number}"}}"#
+        ));
+    }
+    assert!(shell.pipe(b"\x08\x2a", "send --topic orders --body -").is_success);
+    let ended = shell.pipe(b"", "message search orders Müller");
+    let numbers = String::from_iter(ended.output.split("Müller").skip(1).map(|rest| &rest[..1]));
+    assert_eq!(numbers, "01234567", "{ended:?}");
+    assert!(
+        ended.errors.contains("searched 8 of 9 messages; 8 match") && ended.errors.contains("binary"),
+        "{ended:?}"
+    );
+    let found: Value = serde_json::from_str(&shell.run("message search orders Müller3 --json")).unwrap();
+    assert_eq!(found["messages"][0]["excerpt"]["matched"], "Müller3");
+}
+
+#[tokio::test]
 async fn tail_follows_two_broker_groups_through_a_failover_and_notices_a_new_topic() {
     let (mut shell, mut cluster) = start(|plan| (plan.brokers, plan.groups) = (3, 2)).await;
     shell.variables = vec![("LEDGERMQ_ENDPOINT", cluster.broker_access_points())];

@@ -5,6 +5,7 @@ use ledgermq_proto::codec;
 
 use super::{Admin, RESPONSE_BYTES_MAX};
 use crate::error::AdminError;
+use crate::retry::CallFailure;
 
 impl Admin {
     /// Returns the next messages of a topic without consuming them. Repeat the request with the page's `next`.
@@ -16,6 +17,32 @@ impl Admin {
         let bytes_max = ledgermq_common::limits::BACKUP_PIECE_BYTES_MAX;
         let outcome = self.unary(self.budget(OPERATION), codec::admin::tail_messages(), &request, bytes_max);
         outcome.await.map_err(|failure| failure.into_admin(OPERATION))
+    }
+
+    /// As [`Self::search_messages`], and also returns each match with the text around it.
+    ///
+    /// A server of an older release returns no excerpts and may miss matches, so all its messages count as `unread`.
+    pub async fn search_bodies(
+        &self,
+        request: wire::SearchMessagesRequest,
+    ) -> Result<wire::BodySearchPage, AdminError> {
+        const OPERATION: &str = "search messages";
+        match self
+            .unary(self.budget(OPERATION), codec::admin::search_bodies(), &request, RESPONSE_BYTES_MAX)
+            .await
+        {
+            Err(CallFailure::Rejected(status)) if status.code() == tonic::Code::Unimplemented => {
+                let mut page = self.search_messages(request).await?;
+                if page.searched > 0 {
+                    page.unread = page.searched;
+                    page.unread_reason =
+                        "the access point runs an older release, which misses escaped and encoded text"
+                            .to_owned();
+                }
+                Ok(wire::BodySearchPage { page: Some(page), excerpts: Vec::new() })
+            }
+            outcome => outcome.map_err(|failure| failure.into_admin(OPERATION)),
+        }
     }
 
     operations! {

@@ -8,11 +8,13 @@
 //! | its JSON | 1 MiB, nested 64 deep |
 //! | a schema with its references or imports | 512 KiB in 32 parts |
 //! | the requests to the registry for one body | 3 s |
+//! | the schemas of one call for many bodies | 32 |
 //! | bodies being decoded in a process | 1 |
 //!
 //! Every failure is a reason in [`Decoded::problem`], which callers show beside the raw bytes.
 
 mod avro;
+mod decoder;
 mod json;
 mod protobuf;
 mod registry;
@@ -21,21 +23,16 @@ pub mod settings;
 
 use std::collections::BTreeMap;
 
-use ledgermq_common::crash::guarded;
-use tokio::sync::{Semaphore, oneshot};
+use futures_util::future::join_all;
 
+use self::decoder::Source;
 use self::registry::Registry;
-pub use self::schema::SchemaFile;
-use self::schema::{Format, Framing, Schema};
+pub use self::schema::{SchemaFile, split_header};
 pub use self::settings::SchemasSection;
 
 /// In memory, a well-known type of Protobuf can take 300 times its encoded size.
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
-/// The schema parsers recurse as deeply as the bounds on a schema allow. Only the used part takes memory.
-const STACK_BYTES: usize = 128 * 1024 * 1024;
-const PROBLEM_CHARS_MAX: usize = 500;
-
-static DECODING: Semaphore = Semaphore::const_new(1);
+const SCHEMAS_PER_CALL_MAX: usize = 32;
 
 /// A configuration key, its value, and why the file that it names cannot be used.
 pub type UnusableFile = (&'static str, String, String);
@@ -84,72 +81,77 @@ impl Schemas {
         (Self { registry: registry.transpose(), files }, unusable)
     }
 
+    /// The topics that have a file.
+    pub fn topics(&self) -> impl Iterator<Item = &str> {
+        self.files.keys().map(String::as_str)
+    }
+
+    pub fn has_registry(&self) -> bool {
+        self.registry.is_some()
+    }
+
     /// The file of the topic goes before the registry.
     pub async fn decode(&self, topic: &str, body: &[u8]) -> Decoded {
-        if let Some(file) = self.files.get(topic) {
-            return file.decode(body).await;
-        }
-        let Some((id, _)) = schema::split_header(body) else { return Decoded::default() };
-        let schema = match &self.registry {
-            Some(Ok(registry)) => registry.fetch(id).await,
-            Some(Err(problem)) => Err(problem.clone()),
-            None => Err(NO_REGISTRY.to_owned()),
-        };
-        decode(format!("id {id}"), body, Framing::Confluent, move || schema).await
+        let Some(wanted) = self.wanted(topic, body) else { return Decoded::default() };
+        decode_one(self.source(wanted).await, body).await
     }
+
+    /// Decodes the bodies of these topics in order, and returns what `keep` makes of each. Each schema is fetched and
+    /// compiled once. It stops early after a quarter of a second or too many schemas, but never before the first body.
+    pub async fn decode_many<T: Send + 'static>(
+        &self,
+        bodies: Vec<(&str, Vec<u8>)>,
+        keep: impl FnMut(&[u8], Decoded) -> T + Send + 'static,
+    ) -> Result<Vec<T>, String> {
+        let (mut schemas, mut jobs) = (Vec::new(), Vec::new());
+        for (topic, body) in bodies {
+            let wanted = self.wanted(topic, &body);
+            if let Some(new) = wanted.filter(|wanted| !schemas.contains(wanted)) {
+                if schemas.len() == SCHEMAS_PER_CALL_MAX {
+                    break;
+                }
+                schemas.push(new);
+            }
+            jobs.push((schemas.iter().position(|schema| Some(*schema) == wanted), body));
+        }
+        if jobs.is_empty() {
+            return Ok(Vec::new());
+        }
+        let sources = Vec::from_iter(schemas.into_iter().map(|wanted| self.source(wanted)));
+        decoder::run(join_all(sources).await, jobs, keep).await
+    }
+
+    fn wanted(&self, topic: &str, body: &[u8]) -> Option<Wanted<'_>> {
+        self.files.get(topic).map(Wanted::File).or_else(|| Some(Wanted::Id(split_header(body)?.0)))
+    }
+
+    async fn source(&self, wanted: Wanted<'_>) -> Source {
+        match (wanted, &self.registry) {
+            (Wanted::File(file), _) => Source::File(file.clone()),
+            (Wanted::Id(id), Some(Ok(registry))) => Source::Registry(id, registry.fetch(id).await),
+            (Wanted::Id(id), Some(Err(problem))) => Source::Registry(id, Err(problem.clone())),
+            (Wanted::Id(id), None) => Source::Registry(id, Err(NO_REGISTRY.to_owned())),
+        }
+    }
+}
+
+/// The schema that a body needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted<'a> {
+    File(&'a SchemaFile),
+    Id(u32),
 }
 
 impl SchemaFile {
     /// Reads the file at each call. The body may have the header of a registry, whose schema id is ignored.
     pub async fn decode(&self, body: &[u8]) -> Decoded {
-        let file = self.clone();
-        decode(self.name(), body, Framing::Unknown, move || file.read()).await
+        decode_one(Source::File(self.clone()), body).await
     }
 }
 
-async fn decode(
-    name: String,
-    body: &[u8],
-    framing: Framing,
-    schema: impl FnOnce() -> Result<Schema, String> + Send + 'static,
-) -> Decoded {
-    let mut decoded = if body.len() > BODY_BYTES_MAX {
-        failed(format!("the body has {} bytes; the limit for decoding is {BODY_BYTES_MAX}", body.len()))
-    } else {
-        let body = body.to_vec();
-        on_own_thread(move || schema().map_or_else(failed, |schema| with_schema(&schema, &body, framing)))
-            .await
-    };
-    let printable = decoded.problem.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
-    decoded.problem = printable.take(PROBLEM_CHARS_MAX).collect();
-    Decoded { schema: name, ..decoded }
-}
-
-fn with_schema(schema: &Schema, body: &[u8], framing: Framing) -> Decoded {
-    let decoded = match schema.format {
-        Format::Avro => avro::decode(schema, body, framing),
-        Format::Protobuf => protobuf::decode(schema, body),
-        Format::Json => json::decode(body),
-    };
-    Decoded { format: schema.format.name(), ..decoded.unwrap_or_else(failed) }
-}
-
-/// The thread keeps the permit, so callers that give up cannot pile up threads.
-async fn on_own_thread(work: impl FnOnce() -> Decoded + Send + 'static) -> Decoded {
-    let (permit, (sender, receiver)) = (DECODING.acquire().await, oneshot::channel());
-    let thread = std::thread::Builder::new().name("decode".to_owned()).stack_size(STACK_BYTES);
-    let spawned = thread.spawn(move || {
-        let _permit = permit;
-        if let Ok(decoded) = guarded(work) {
-            let _ = sender.send(decoded);
-        }
-    });
-    match spawned {
-        Ok(_) => receiver
-            .await
-            .unwrap_or_else(|_| failed("the decoder panicked; the log has the place".to_owned())),
-        Err(error) => failed(format!("cannot start a thread for decoding: {error}")),
-    }
+async fn decode_one(source: Source, body: &[u8]) -> Decoded {
+    let decoded = decoder::run(vec![source], vec![(Some(0), body.to_vec())], |_, decoded| decoded).await;
+    decoded.map_or_else(failed, |mut all| all.remove(0))
 }
 
 fn failed(problem: String) -> Decoded {

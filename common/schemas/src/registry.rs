@@ -1,4 +1,4 @@
-//! Schemas by id, from a registry with Confluent's API. Only a person's look at a message asks, so nothing is cached.
+//! Schemas by id, from a registry with Confluent's API. Only an operator's call asks, so nothing is cached.
 
 use std::time::Duration;
 

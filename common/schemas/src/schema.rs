@@ -39,7 +39,7 @@ pub(crate) enum Framing {
 }
 
 /// Confluent's header is a zero byte and the schema id, big-endian. Returns the id and what follows it.
-pub(crate) fn split_header(body: &[u8]) -> Option<(u32, &[u8])> {
+pub fn split_header(body: &[u8]) -> Option<(u32, &[u8])> {
     let (id, rest) = body.strip_prefix(&[0])?.split_first_chunk()?;
     Some((u32::from_be_bytes(*id), rest))
 }

@@ -7,10 +7,12 @@ import { chromium } from "playwright-core";
 
 const { broker, administrator } = JSON.parse(process.argv[2]);
 const VIEWER = { user: "viewer", password: "may-only-look" };
+const AUDITOR = { user: "auditor", password: "may-read-no-body" };
 const OUTSIDER = { user: "outsider", password: "may-do-nothing" };
 /** Breaks out of an attribute and of text, if either is not escaped. */
 const MARKUP = `'><img/src=x/onerror=alert(1)><b>bold</b>`;
 const ORDERS = 260;
+const LONG_NAME = "settlement-of-international-card-payments-".repeat(2);
 const DESKTOP = { width: 1280, height: 800 };
 const violations = [];
 
@@ -43,8 +45,24 @@ async function seed() {
     const headers = { "idempotency-key": id, "content-type": "application/octet-stream" };
     await api("POST", "topics/events/messages", body, headers);
   }
-  for (const { user, password } of [VIEWER, OUTSIDER]) await api("PUT", `users/${user}`, { password });
-  await api("POST", "roles/viewer/grant", { members: [VIEWER.user] });
+  for (const { user, password } of [VIEWER, OUTSIDER, AUDITOR]) await api("PUT", `users/${user}`, { password });
+  await api("POST", "roles/viewer/grant", { members: [VIEWER.user, AUDITOR.user] });
+  const denied = { policy_type: "Custom", resource: "Topic:refunds", actions: ["All"], decision: "Deny" };
+  await api("PATCH", `users/${AUDITOR.user}/acl`, { entries: [denied] });
+
+  const raw = { "content-type": "application/octet-stream" };
+  const escaped = Uint8Array.from(bytes(`{"note":"${"x".repeat(600)}","name":"\\u5f20\\u4e09"}`));
+  await api("PUT", "topics/refunds", { queues: 1 });
+  await api("PUT", "topics/payments", { queues: 1, message_type: "TRANSACTION" });
+  for (const [key, body] of [["of-avro", bodies.avro], ["of-json", escaped]]) {
+    await api("POST", `topics/refunds/messages?key=${key}`, body, { ...raw, "idempotency-key": key });
+    await api("POST", `topics/payments/messages?key=${key}&half=true`, body, raw);
+    const { messages } = await api("POST", "topics/refunds/groups/refunding/receive", { wait_ms: 20_000 });
+    await api("POST", "topics/refunds/groups/refunding/dead-letter", { handles: [messages[0].handle] });
+  }
+  await api("PUT", `topics/${LONG_NAME}`, { queues: 1 });
+  await api("POST", `topics/${LONG_NAME}/messages`, "first");
+  await api("POST", `groups/${LONG_NAME}/reset`, { topic: LONG_NAME, beginning: true });
 }
 
 /** A topic with two queues, and a consumer group that has consumed nothing. */
@@ -84,6 +102,7 @@ async function onCall(browser, locale) {
   const fill = (name, value) => main.locator(`input[name=${name}]:not([type=hidden])`).fill(value);
   const figures = () => page.locator("#preview .value").allInnerTexts();
   const rows = page.locator("[data-search] tbody tr");
+  const overflows = () => main.locator(".scroll").evaluateAll((all) => all.map((of) => of.scrollWidth - of.clientWidth));
   /** Also checks that no text became markup, and that the page fits a phone. */
   async function picture(name) {
     assert.equal(await main.locator("img, b:not(.legend b)").count(), 0, `${page.url()} has a user's markup`);
@@ -130,6 +149,9 @@ async function onCall(browser, locale) {
   await click("link", t("Continue", "继续"));
   await shows(t("Paused at the limit.", "已达上限"));
   assert.equal(await rows.count(), 200);
+  const times = await rows.locator("time").evaluateAll((all) => all.map((time) => time.dateTime));
+  assert.deepEqual(times, times.toSorted().reverse());
+  assert.deepEqual(await rows.locator("mark").allInnerTexts(), Array(200).fill(MARKUP));
   await click("link", t("Search the rest", "搜索剩余部分"));
   await shows(t("Finished.", "搜索完成。"));
   assert.equal(await rows.count(), 60);
@@ -140,8 +162,27 @@ async function onCall(browser, locale) {
   await search({ from: "2d", to: local });
   await shows(t("Searched 0 of 0", "已搜索 0 / 0"));
   await search({ topic: "events", field: "id", to: "" });
-  await shows(t("Messages that could not be searched: 5.", "有 5 条消息无法搜索。"));
+  await shows(t("Messages that could not be searched: 3.", "有 3 条消息无法搜索。"));
+  await search({ text: "42" });
+  await shows(t("Searched 2 of 5 messages. Matches: 2.", "已搜索 2 / 5 条消息，匹配 2 条。"));
   await picture("search-unread");
+  await search({ topic: "refunds", text: "张三", field: "" });
+  await shows('"name":"张三"');
+  await picture("search-escaped");
+  await rows.getByRole("link").click();
+  await shows('"name": "张三"');
+
+  console.log(`${locale}: lists show keys and decoded bodies`);
+  for (const [path, ...texts] of [
+    ["messages?topic=events", '{"id":42,"note"', '{"id":42,"<b>field</b>"', t("Not decoded", "无法解码")],
+    ["dead-letters?group=refunding", "of-avro", '{"id":42,', "of-json", '{"note":"xxx'],
+    ["transactions", "of-avro", '{"id":42,', "of-json", '{"note":"xxx'],
+  ]) {
+    await page.goto(broker + path);
+    for (const text of texts) await shows(text);
+    assert.deepEqual(await overflows(), [0], `${path} is wider than its card`);
+    await picture(`list-${path.split("?")[0]}`);
+  }
 
   console.log(`${locale}: read Avro and Protobuf`);
   const raw = t("Not decoded; these are the raw bytes", "无法解码，以下为原始字节");
@@ -188,6 +229,8 @@ async function onCall(browser, locale) {
   };
   await page.goto(`${broker}topic?name=${topic}`);
   await click("link", t("All settings", "全部设置"));
+  await shows(t("259200000 = 3 d (default)", "259200000 = 3 天 （默认）"));
+  await picture("defaults");
   await setting("perm", "many");
   await shows("it must be a number within 0..=255");
   await page.goto(`${broker}settings?name=${topic}`);
@@ -202,6 +245,9 @@ async function onCall(browser, locale) {
   await page.goto(`${broker}overview`);
   await shows(t(`${group} will lose 257 unconsumed messages`, `${group} 在主题 ${topic} 上有 257 条未消费的消息`));
   await picture("expiry");
+  await main.locator("td a", { hasText: LONG_NAME }).last().scrollIntoViewIfNeeded();
+  assert.deepEqual(await overflows(), [0, 0, 0], "a long name pushes figures out of their card");
+  await picture("long-names");
   await page.goto(`${broker}settings?name=${topic}`);
   await setting("retention.ms", "");
   await save();
@@ -222,7 +268,12 @@ async function onCall(browser, locale) {
     assert.equal(await status(viewer, `${path}?${new URLSearchParams(subject)}`), 403, path);
     assert.equal((await viewer.request.post(broker + path, { form })).status(), 403, path);
   }
-  await Promise.all([viewer.context().close(), outsider.context().close()]);
+  const auditor = await signIn(browser, locale, AUDITOR);
+  for (const path of ["dead-letters?group=refunding", "search?topic=%25DLQ%25refunding&text=42"]) {
+    const hasBody = async (session) => (await (await session.request.get(broker + path)).text()).includes("of-avro");
+    assert.deepEqual([await hasBody(viewer), await hasBody(auditor)], [true, false], path);
+  }
+  await Promise.all([viewer, outsider, auditor].map((session) => session.context().close()));
 
   console.log(`${locale}: empty a queue and a topic, and send a test message in between`);
   const purge = async (name, count) => {

@@ -6,8 +6,9 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::show_decoded_message_request::By as Named;
 use ledgermq_proto::rocketmq::Encoding;
-use ledgermq_schemas::Decoded;
+use ledgermq_schemas::{BODY_BYTES_MAX, Decoded, Schemas, split_header};
 
+use super::json_text::json_in;
 use crate::names::topic_name;
 use crate::{Cluster, Error, Result, messages};
 
@@ -24,8 +25,7 @@ pub(super) async fn decoded(
     deadline: tokio::time::Instant,
 ) -> Result<wire::DecodedMessage> {
     let failed = |problem: &str| Decoded { problem: problem.to_owned(), ..Decoded::default() };
-    // A retry or a dead letter has the schema of the topic that it was sent to.
-    let topic = message.origin.as_ref().map_or(&message.topic, |origin| &origin.topic);
+    let topic = schema_topic(&message);
     let inflated =
         (message.body_encoding() == Encoding::Gzip).then(|| inflate(&message.body, CONTENT_BYTES_MAX));
     let Decoded { format, schema, json, problem } = match inflated.transpose() {
@@ -38,6 +38,25 @@ pub(super) async fn decoded(
         Err(_) => failed("the compressed body is damaged, or too large to be decompressed"),
     };
     Ok(wire::DecodedMessage { message: Some(message), format: format.to_owned(), schema, json, problem })
+}
+
+/// A retry or a dead letter has the schema of the topic that it was sent to.
+pub(super) fn schema_topic(message: &wire::QueriedMessage) -> &str {
+    message.origin.as_ref().map_or(&message.topic, |origin| &origin.topic)
+}
+
+pub(super) fn schema_sources(schemas: &Schemas) -> wire::SchemaSources {
+    wire::SchemaSources {
+        topics: schemas.topics().map(str::to_owned).collect(),
+        has_registry: schemas.has_registry(),
+    }
+}
+
+/// Whether a decompressed body of this topic can be understood only with one of these schemas.
+pub fn needs_schema(sources: &wire::SchemaSources, topic: &str, body: &[u8]) -> bool {
+    let has_schema = sources.topics.iter().any(|name| name == topic)
+        || (sources.has_registry && split_header(body).is_some());
+    has_schema && (1..=BODY_BYTES_MAX).contains(&body.len()) && json_in(body).is_none()
 }
 
 async fn find(cluster: &Cluster, request: wire::ShowDecodedMessageRequest) -> Result<wire::QueriedMessage> {

@@ -3,8 +3,12 @@
 //! A change takes the offsets that its preview returned, so it affects no other message and can be retried.
 
 pub mod decode;
+pub mod json_text;
+pub mod pattern;
+pub mod previews;
 pub mod purge;
 pub mod search;
+pub mod search_step;
 pub mod skip;
 pub mod tail;
 

@@ -8,6 +8,7 @@ use ledgermq_common::names::excerpt;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
 
+use super::search_step;
 use crate::names::topic_name;
 use crate::topics::no_such_topic;
 use crate::{Cluster, Error, ErrorKind, Result, lookup};
@@ -28,10 +29,14 @@ pub async fn count(cluster: &Cluster, request: wire::ShowMessageCountRequest) ->
     })
 }
 
-pub async fn search(
+pub async fn messages(
     cluster: &Cluster,
     request: wire::SearchMessagesRequest,
 ) -> Result<wire::MessageSearchPage> {
+    Ok(bodies(cluster, request).await?.page.unwrap_or_default())
+}
+
+pub async fn bodies(cluster: &Cluster, request: wire::SearchMessagesRequest) -> Result<wire::BodySearchPage> {
     validate(&request)?;
     let wire::SearchMessagesRequest { topic, text, field, from_ms, to_ms, after, max, max_searched } =
         request;
@@ -49,7 +54,7 @@ pub async fn search(
     groups.retain(|group| group.as_str() >= cursor.at.group.as_str());
     for (index, group) in groups.iter().enumerate() {
         let at = if group.as_str() == cursor.at.group { cursor.at.clone() } else { start_of(group) };
-        let scan = Operation::ScanBodies(wire::ScanBodies {
+        let scan = wire::ScanBodies {
             topic: topic.clone(),
             text: text.clone(),
             field: field.clone(),
@@ -59,26 +64,24 @@ pub async fn search(
             offset: at.offset,
             max: limited(max, MATCHES_MAX),
             max_searched: limited(max_searched, SEARCHED_MAX),
-        });
-        let step: wire::ScannedBodies = match cluster.operate(group, scan).await {
+        };
+        let (step, excerpts) = match search_step::run(cluster, group, scan).await {
             Err(error) if error.kind == ErrorKind::NotFound => continue,
             step => step?,
         };
         cursor.searched = cursor.searched.saturating_add(step.searched);
         cursor.unread = cursor.unread.saturating_add(step.unread);
         let page = cursor.page(step.next.or_else(|| groups.get(index + 1).map(start_of)));
-        return Ok(wire::MessageSearchPage {
-            messages: step.messages,
-            unread_reason: step.unread_reason,
-            ..page
-        });
+        let page =
+            wire::MessageSearchPage { messages: step.messages, unread_reason: step.unread_reason, ..page };
+        return Ok(wire::BodySearchPage { page: Some(page), excerpts });
     }
     // The remaining broker groups lack the topic, which must not hide that it was deleted.
     let name = topic_name(&topic)?;
     if lookup::describe(cluster, &name).await?.is_empty() {
         Err(no_such_topic(&name))
     } else {
-        Ok(cursor.page(None))
+        Ok(wire::BodySearchPage { page: Some(cursor.page(None)), excerpts: Vec::new() })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ledgermq_admin::{ListedMessage, RowOwner};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::{self as wire, ConsumerGroupOrder, DeadLetter};
 use maud::{Markup, html};
@@ -19,7 +20,7 @@ use crate::widgets::{
     Tone, empty, failed, group_link, group_pager, incomplete, message_link, no_match, open_by_name, pager,
     pill, table, topic_link,
 };
-use crate::{format, icons};
+use crate::{format, icons, previews};
 
 /// "Redrive all" responds after this long, before a proxy gives up, and the user continues it.
 const REDRIVE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -102,15 +103,23 @@ async fn of_group(page: &Page, group: &str) -> Result<Reply> {
         .gather(from, |letter: &DeadLetter| &letter.group, |from| read(page, group, from, ROWS))
         .await;
     let may_redrive = page.may(Intent::UpdateGroup(group)) && !found.rows.is_empty();
+    let owner = RowOwner::ConsumerGroup(group);
+    let listed = Vec::from_iter(
+        found
+            .rows
+            .iter()
+            .map(|letter| Some(ListedMessage { broker_group: &letter.group, owner, offset: letter.offset })),
+    );
+    let lines = previews::lines(page, &listed).await;
     let rows = html! {
-        @for letter in &found.rows {
+        @for (letter, line) in found.rows.iter().zip(lines) {
             tr {
                 @if may_redrive {
                     td { @if !letter.redriven {
                         input type="checkbox" form="selection" name="letter" value={ (letter.group) ":" (letter.offset) } aria-label=(letter.message_id);
                     } }
                 }
-                td { (message_link(&letter.topic, &letter.message_id, &format!("{}:{}:{}", letter.group, letter.queue, letter.queue_offset), group)) }
+                td { (message_link(&letter.topic, &letter.message_id, &format!("{}:{}:{}", letter.group, letter.queue, letter.queue_offset), group)) (line) }
                 td { (topic_link(&letter.topic)) }
                 td {
                     @match letter.reason.as_str() {
@@ -127,7 +136,7 @@ async fn of_group(page: &Page, group: &str) -> Result<Reply> {
     };
     let columns = [
         SelectAll,
-        Text(t.message_id),
+        Text(page.t("Message", "消息")),
         Text(t.topic),
         Text(page.t("Reason", "原因")),
         Number(page.t("Attempts", "投递次数")),

@@ -1,5 +1,6 @@
 //! One message: why a consumer group has not consumed it, its timeline, its body and its properties.
 
+use ledgermq_admin::json_text::readable;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::show_decoded_message_request::By as Named;
@@ -60,7 +61,7 @@ pub async fn show(page: &Page) -> Result<Reply> {
             }
             @if !found.rows.is_empty() {
                 (notice(Tone::Warn, page.t("Several records have this ID. The diagnosis and the timeline may describe another of them.", "有多条记录使用此 ID，消费诊断和消息轨迹可能描述的是其中另一条。")))
-                (card(page.t("Other records with this ID", "使用此 ID 的其他记录"), "", messages::message_table(page, &found.rows, false)))
+                (card(page.t("Other records with this ID", "使用此 ID 的其他记录"), "", messages::message_table(page, &found.rows, None)))
             }
             (why)
             div.columns {
@@ -198,8 +199,10 @@ fn body(page: &Page, message: &QueriedMessage, decoded: &wire::DecodedMessage) -
         "protobuf" => "Protobuf",
         _ => "JSON Schema",
     };
-    let as_json =
-        by_schema.json().or_else(|| by_schema.text().map(str::to_owned)).filter(|json| !json.is_empty());
+    let as_json = by_schema
+        .json()
+        .or_else(|| by_schema.text().map(|json| readable(json).into_owned()))
+        .filter(|json| !json.is_empty());
     let views = [
         ("schema", format, as_json),
         ("json", "JSON", body.json()),

@@ -1,15 +1,14 @@
 //! Searching the messages of a topic, and following it live. Neither consumes a message.
 
+use ledgermq_admin::BODY_START_BYTES;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::{self as wire, QueriedMessage};
 use maud::{Markup, html};
 
-use crate::body::{Body, PREVIEW_BYTES};
 use crate::calls::{Gathered, parse_cursor};
 use crate::format::{self, NONE};
 use crate::forms::{hidden, input, select};
-use crate::icons;
 use crate::layout::{Section, failure_title, problem};
 use crate::page::{Failure, Page, ROWS, Reply, Result, View};
 use crate::params::url;
@@ -17,6 +16,7 @@ use crate::widgets::Column::{Number, Text};
 use crate::widgets::{
     Tone, chips, empty, failed, group_pager, incomplete, message_link, pill, section, table, topic_link,
 };
+use crate::{icons, previews};
 
 const SUGGESTIONS: u32 = 200;
 /// The queues that one stream of the HTTP API follows.
@@ -106,11 +106,12 @@ async fn results(page: &Page, topic: &str) -> Result<Markup> {
     // The service returns few messages with bodies, so a range of time is listed without them.
     let with_body = !matches!(by, By::StoredWithin(_));
     let found = find(page, topic, by, with_body).await;
+    let bodies = if with_body { Some(previews::bodies(page, &found.rows).await) } else { None };
     let text =
         page.t("It was never stored in this topic, or it has expired.", "该消息从未写入此主题，或已过期。");
     Ok(html! {
         @for error in &found.errors { (failed(page, error)) }
-        @if !found.rows.is_empty() { (message_table(page, &found.rows, with_body)) }
+        @if !found.rows.is_empty() { (message_table(page, &found.rows, bodies.as_deref())) }
         @else if found.errors.is_empty() && found.more.is_empty() {
             (empty(page, icons::SEARCH, page.t("No message found", "未找到消息"), text, None))
         }
@@ -143,16 +144,17 @@ async fn newest(page: &Page, topic: &str) -> Result<Markup> {
     let request = wire::ListNewestMessagesRequest {
         topic: topic.to_owned(),
         max: ROWS,
-        body_bytes_max: 2 * PREVIEW_BYTES as u32,
+        body_bytes_max: BODY_START_BYTES as u32,
     };
     let newest = page.admin.list_newest_messages(request).await?;
+    let bodies = previews::bodies(page, &newest.messages).await;
     let command = format!("ledgermq send --topic {} --body hello", format::shell_word(topic));
     let text =
         page.t("Send the first one from here or from a terminal.", "可以在这里或在终端发送第一条消息。");
     Ok(html! {
         header { h2 { (page.t("Newest messages", "最新消息")) } (topic_link(topic)) }
         (incomplete(page, &newest.unavailable))
-        @if !newest.messages.is_empty() { (message_table(page, &newest.messages, true)) }
+        @if !newest.messages.is_empty() { (message_table(page, &newest.messages, Some(&bodies))) }
         @else if newest.unavailable.is_empty() {
             (empty(page, icons::MESSAGES, page.t("This topic has no messages", "该主题还没有消息"), text, Some(&command)))
         }
@@ -168,10 +170,11 @@ fn position(message: &QueriedMessage) -> String {
     }
 }
 
-pub fn message_table(page: &Page, messages: &[QueriedMessage], with_body: bool) -> Markup {
+/// Without `bodies`, one for each message, it shows the positions.
+pub fn message_table(page: &Page, messages: &[QueriedMessage], bodies: Option<&[Markup]>) -> Markup {
     let t = page.terms;
     let rows = html! {
-        @for message in messages {
+        @for (index, message) in messages.iter().enumerate() {
             @let topic = message.origin.as_ref().map_or(&message.topic, |origin| &origin.topic);
             tr {
                 td { @if let Some(ms) = message.stored_ms { (format::time(ms)) } @else { (pill(Tone::Plain, page.t("Not visible", "尚不可见"))) } }
@@ -179,15 +182,14 @@ pub fn message_table(page: &Page, messages: &[QueriedMessage], with_body: bool) 
                 td { (chips(&message.tag)) }
                 td { (chips(&message.keys)) }
                 td {
-                    @if !with_body { (message.group) " · " (message.queue) ":" (message.offset.map_or(NONE.to_owned(), |at| at.to_string())) }
-                    @else if let Some(text) = Body::of(message, PREVIEW_BYTES).text() { span.mono.clip.preview { (text) } }
-                    @else { span.muted { (page.t("Binary", "二进制")) } }
+                    @if let Some(body) = bodies.and_then(|bodies| bodies.get(index)) { (body) }
+                    @else { (message.group) " · " (message.queue) ":" (message.offset.map_or(NONE.to_owned(), |at| at.to_string())) }
                 }
                 td.n { (format::bytes(message.body_bytes)) }
             }
         }
     };
-    let content = if with_body { t.body } else { page.t("Position", "位置") };
+    let content = if bodies.is_some() { t.body } else { page.t("Position", "位置") };
     table(
         page,
         &[Text(t.stored), Text(t.message_id), Text(t.tag), Text(t.keys), Text(content), Number(t.size)],

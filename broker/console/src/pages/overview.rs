@@ -151,7 +151,7 @@ fn busiest_topics(page: &Page, list: &[wire::TopicStats]) -> Markup {
         @for topic in list {
             @let rates = topic.rates.unwrap_or_default();
             tr {
-                td { (topic_link(&topic.name)) }
+                td.name { (topic_link(&topic.name)) }
                 td.n { (format::decimal(rates.messages_in)) }
                 td.n { (format::decimal(rates.messages_out)) }
                 td.n { (format::count(topic.messages)) }
@@ -167,7 +167,7 @@ fn greatest_lags(page: &Page, list: &[wire::ConsumerGroupStats]) -> Markup {
     }
     let (t, greatest) = (page.terms, groups::greatest(list.iter().map(|group| group.lag)));
     let rows = html! {
-        @for group in list { tr { td { (group_link(&group.name)) } (groups::lag_cells(page, group.lag, greatest)) } }
+        @for group in list { tr { td.name { (group_link(&group.name)) } (groups::lag_cells(page, group.lag, greatest)) } }
     };
     table(page, &[Text(t.consumer_group), Number(t.lag), Number(t.lag_age)], rows)
 }

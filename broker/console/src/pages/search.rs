@@ -1,5 +1,7 @@
 //! Searching in the bodies of a topic. A request is one step, with a link to the next one, which the script follows.
 
+use std::cmp::Reverse;
+
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use maud::{Markup, html};
@@ -9,7 +11,7 @@ use crate::forms::{hidden, input};
 use crate::layout::{Section, failure_title, problem};
 use crate::page::{Failure, Page, ROWS, Reply, Result, View};
 use crate::widgets::{Tone, bar, empty, notice};
-use crate::{format, icons};
+use crate::{format, icons, previews};
 
 /// A search pauses after this many messages, unless the user gives another bound.
 const SEARCHED_DEFAULT: u64 = 1_000_000;
@@ -48,8 +50,8 @@ pub async fn show(page: &Page) -> Result<Reply> {
 
 fn introduction(page: &Page) -> Markup {
     let text = page.t(
-        "A body matches if it contains the text, with the same case. With a field such as `items.0.sku`, the text must be its whole value.",
-        "消息体包含该文本即为匹配，区分大小写。指定字段（如 `items.0.sku`）时，文本须与字段值完全一致。",
+        "A body matches if its page shows the text, with the same case. With a field such as `items.0.sku`, the text must be its whole value.",
+        "解码后的消息体包含该文本即为匹配，区分大小写。指定字段（如 `items.0.sku`）时，文本须与字段值完全一致。",
     );
     html! { section.card { (empty(page, icons::SEARCH, page.t("Enter a text or a field", "请输入文本或字段"), text, None)) } }
 }
@@ -72,26 +74,33 @@ async fn results(page: &Page) -> Result<Markup> {
         max: ROWS,
         max_searched: left.try_into().unwrap_or(u32::MAX),
     };
-    let (step, progress) = match page.admin.search_messages(request).await.map_err(Failure::from) {
-        Ok(step) => {
+    let (step, excerpts, progress) = match page.admin.search_bodies(request).await.map_err(Failure::from) {
+        Ok(wire::BodySearchPage { page: step, excerpts }) => {
+            let step = step.unwrap_or_default();
             let progress =
                 progress(page, &step, found.saturating_add(step.messages.len() as u64), until, bound);
-            (step, progress)
+            (step, excerpts, progress)
         }
         Err(failure) if params.get("after").is_empty() => return Err(failure),
         Err(failure) => (
             wire::MessageSearchPage::default(),
+            Vec::new(),
             html! {
                 (problem(Tone::Bad, failure_title(page, failure.status), &failure.detail))
                 div.buttons { (continuation(page, &page.url_with(&[]))) }
             },
         ),
     };
+    // The script merges the rows of later steps into this order.
+    let mut rows =
+        Vec::from_iter(step.messages.into_iter().zip(excerpts.iter().map(previews::excerpt)).rev());
+    rows.sort_by_key(|(message, _)| Reverse(message.stored_ms));
+    let (messages, excerpts): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
     Ok(html! {
         section.card data-search {
             div.inset.stack data-progress { (progress) }
             div data-reasons { @if !step.unread_reason.is_empty() { p.muted.mono data-reason { (step.unread_reason) } } }
-            div data-rows hidden[step.messages.is_empty()] { (message_table(page, &step.messages, true)) }
+            div data-rows hidden[messages.is_empty()] { (message_table(page, &messages, Some(&excerpts))) }
         }
     })
 }
@@ -103,7 +112,8 @@ fn progress(page: &Page, step: &wire::MessageSearchPage, found: u64, until: u64,
         page.url_with(&[("after", &step.next), ("searched", &searched), ("until", &until), ("found", &found)])
     };
     let is_paused = !is_done && (step.searched >= until || found >= FOUND_MAX);
-    let [searched, of, matches, unread] = [step.searched, total, found, step.unread].map(format::count);
+    let [searched, of, matches, unread] =
+        [step.searched.saturating_sub(step.unread), total, found, step.unread].map(format::count);
     html! {
         p role="status" {
             @if is_done { strong { (page.t("Finished. ", "搜索完成。")) } }
@@ -111,6 +121,9 @@ fn progress(page: &Page, step: &wire::MessageSearchPage, found: u64, until: u64,
             (tr!(page, "Searched {searched} of {of} messages. Matches: {matches}.", "已搜索 {searched} / {of} 条消息，匹配 {matches} 条。"))
         }
         (bar(Tone::Info, if is_done { 1.0 } else { step.searched as f64 / total.max(1) as f64 }))
+        @if !is_done && found > 0 {
+            p.muted { (page.t("Queues are searched one after another, so the rest may have newer matches.", "搜索按队列依次进行，剩余部分可能还有更新的匹配消息。")) }
+        }
         div.buttons hidden[is_done] {
             @if is_paused {
                 a.button rel="next" href=(link(step.searched.saturating_add(bound), 0)) { (page.t("Search the rest", "搜索剩余部分")) }

@@ -1,7 +1,11 @@
 //! Every row of the table of topic settings, and the change of one after a preview.
 
+use ledgermq_common::limits::MESSAGE_BODY_BYTES_MAX;
 use ledgermq_common::names::excerpt;
-use ledgermq_common::topic_config::{Effect, Kind, RETENTION_MS, SETTINGS, Setting, may_delete, validate};
+use ledgermq_common::topic_config::{
+    Effect, Kind, MAX_MESSAGE_BYTES, READ_QUEUES, RETENTION_MS, SETTINGS, Setting, WRITE_QUEUES, may_delete,
+    validate,
+};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use maud::{Markup, html};
@@ -15,12 +19,53 @@ use crate::params::url;
 use crate::widgets::Column::{Actions, Text};
 use crate::widgets::{Tone, card, notice, table, topic_link};
 
-type Groups = [wire::topic_config_response::Group];
+type Group = wire::topic_config_response::Group;
+
+/// The settings of a topic in each of its broker groups.
+struct Config {
+    groups: Vec<Group>,
+    retention: Vec<wire::RetentionPart>,
+}
+
+impl Config {
+    async fn read(page: &Page, name: &str) -> Result<Self> {
+        let (config, retention) = tokio::join!(
+            page.admin.show_topic_config(wire::ShowTopicConfigRequest { name: name.to_owned() }),
+            page.admin.show_retention(wire::ShowRetentionRequest { topic: name.to_owned() }),
+        );
+        Ok(Self { groups: config?.groups, retention: retention?.parts })
+    }
+
+    /// What applies in a broker group while the setting has no value.
+    fn default_in(&self, page: &Page, setting: &Setting, group: &Group) -> String {
+        if setting.key == RETENTION_MS.key {
+            // Brokers do not report the default of a topic that overrides it.
+            let part = self.retention.iter().find(|part| part.group == group.group && !part.own_retention);
+            match part.map(|part| part.retention_ms) {
+                Some(0) => format!("-1 = {}", page.t("forever", "永久")),
+                Some(ms) => format!("{ms} = {}", format::duration(page.language, ms)),
+                None => "topics.retention_s".to_owned(),
+            }
+        } else if [READ_QUEUES.key, WRITE_QUEUES.key].contains(&setting.key) {
+            group.stored_queues.to_string()
+        } else if setting.key == MAX_MESSAGE_BYTES.key {
+            tr!(
+                page,
+                "a body of {size}",
+                "可容纳 {size} 的消息体",
+                size = format::bytes(MESSAGE_BODY_BYTES_MAX as u64)
+            )
+        } else if setting.default.is_empty() {
+            page.t("empty", "空").to_owned()
+        } else {
+            setting.default.to_owned()
+        }
+    }
+}
 
 pub async fn list(page: &Page) -> Result<Reply> {
     let name = page.params.required("name")?;
-    let groups =
-        page.admin.show_topic_config(wire::ShowTopicConfigRequest { name: name.clone() }).await?.groups;
+    let config = Config::read(page, &name).await?;
     let may_update = page.may(Intent::UpdateTopic(&name));
     let columns = [
         Text(page.t("Setting", "设置项")),
@@ -33,7 +78,7 @@ pub async fn list(page: &Page) -> Result<Reply> {
             @for setting in SETTINGS.iter().filter(|setting| (setting.effect == Effect::Stored) == is_stored) {
                 tr {
                     td.mono { (setting.key) }
-                    td { (value(page, setting, &groups)) }
+                    td { (value(page, setting, &config, "", None)) }
                     td.wrap { (meaning(page.language, setting)) }
                     td { @if may_update && setting.effect != Effect::Derived {
                         div.row { a.button href=(url("setting", &[("name", &name), ("key", setting.key)])) { (page.t("Change", "修改")) } }
@@ -48,21 +93,22 @@ pub async fn list(page: &Page) -> Result<Reply> {
     })
 }
 
-/// One value, or that of each broker group if they differ.
-fn value(page: &Page, setting: &Setting, groups: &Groups) -> Markup {
-    let values =
-        Vec::from_iter(groups.iter().map(|of| of.settings.get(setting.key).map_or("", String::as_str)));
+/// The stored value, or else the `typed` one, for each broker group if they differ. `only` may name one broker group.
+fn value(page: &Page, setting: &Setting, config: &Config, only: &str, typed: Option<&str>) -> Markup {
+    let shown = |group: &Group| {
+        // The empty value is the default.
+        match typed.or(group.settings.get(setting.key).map(String::as_str)).unwrap_or_default() {
+            "" => {
+                html! { span.muted { span.mono { (config.default_in(page, setting, group)) } " " (page.t("(default)", "（默认）")) } }
+            }
+            value => html! { strong.mono.clip title=(value) { (value) } },
+        }
+    };
+    let groups = config.groups.iter().filter(|of| only.is_empty() || of.group == only);
+    let values = Vec::from_iter(groups.map(|of| (&of.group, shown(of))));
     html! {
-        @if values.windows(2).all(|pair| pair[0] == pair[1]) { (shown(page, setting, values.first().unwrap_or(&""))) }
-        @else { @for (of, value) in groups.iter().zip(&values) { div { (of.group) ": " (shown(page, setting, value)) } } }
-    }
-}
-
-/// The empty value is the default.
-fn shown(page: &Page, setting: &Setting, value: &str) -> Markup {
-    html! {
-        @if !value.is_empty() { strong.mono.clip title=(value) { (value) } }
-        @else { span.muted { span.mono { (setting.default) } " " (page.t("(default)", "（默认）")) } }
+        @if values.windows(2).all(|pair| pair[0].1.0 == pair[1].1.0) { @if let Some((_, value)) = values.first() { (value) } }
+        @else { @for (group, value) in &values { div { (group) ": " (value) } } }
     }
 }
 
@@ -71,12 +117,12 @@ pub async fn edit(page: &Page) -> Result<Reply> {
     page.require(Intent::UpdateTopic(&name))?;
     let setting = Setting::named(key)
         .ok_or_else(|| Failure::not_found(format!("key: there is no setting \"{}\"", excerpt(key))))?;
-    let groups =
-        page.admin.show_topic_config(wire::ShowTopicConfigRequest { name: name.clone() }).await?.groups;
+    let config = Config::read(page, &name).await?;
+    let groups = &config.groups;
     let is_preview = !page.params.get("preview").is_empty();
     let present = groups.first().and_then(|of| of.settings.get(key)).map_or("", String::as_str);
     let typed = if is_preview { page.params.get("value").trim() } else { present };
-    let effect = if is_preview { effect(page, &name, setting, typed, &groups).await } else { Ok(html! {}) };
+    let effect = if is_preview { effect(page, &name, setting, typed, &config).await } else { Ok(html! {}) };
     let (choices, valid) = match setting.kind {
         Kind::Choice(choices) => (choices, choices.join(" | ")),
         Kind::Number(min, i64::MAX) => {
@@ -106,7 +152,7 @@ pub async fn edit(page: &Page) -> Result<Reply> {
     })
 }
 
-async fn effect(page: &Page, name: &str, setting: &Setting, typed: &str, groups: &Groups) -> Result<Markup> {
+async fn effect(page: &Page, name: &str, setting: &Setting, typed: &str, config: &Config) -> Result<Markup> {
     validate(setting.key, typed).map_err(Failure::invalid)?;
     let count = async |to_ms| {
         let request = wire::ShowMessageCountRequest { topic: name.to_owned(), from_ms: 0, to_ms };
@@ -121,8 +167,8 @@ async fn effect(page: &Page, name: &str, setting: &Setting, typed: &str, groups:
     let (n, group) = (format::count(deleted), page.params.get("broker_group"));
     let content = html! {
         dl.facts {
-            dt { (page.t("Now", "当前值")) } dd { (value(page, setting, groups)) }
-            dt { (page.t("Afterwards", "修改后")) } dd { @if !group.is_empty() { (group) ": " } (shown(page, setting, typed)) }
+            dt { (page.t("Now", "当前值")) } dd { (value(page, setting, config, "", None)) }
+            dt { (page.t("Afterwards", "修改后")) } dd { @if !group.is_empty() { (group) ": " } (value(page, setting, config, group, Some(typed))) }
         }
         @if deleted > 0 && retention_ms.is_some() && group.is_empty() {
             (notice(Tone::Warn, tr!(page, "This deletes older messages, consumed or not: {n}.", "将删除 {n} 条更早的消息，无论是否已被消费。")))

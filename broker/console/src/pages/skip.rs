@@ -79,9 +79,9 @@ async fn effect(page: &Page, request: wire::SkipMessagesRequest) -> Result<Marku
             with_body: true,
             ..Default::default()
         };
-        let found = section(page, &page.admin.query_messages(query).await, |found| {
-            message_table(page, &found.messages, true)
-        });
+        let found = page.admin.query_messages(query).await.map(|found| found.messages);
+        let bodies = crate::previews::bodies(page, found.as_deref().unwrap_or_default()).await;
+        let found = section(page, &found, |found| message_table(page, found, Some(&bodies)));
         message = card(page.t("The first message to be skipped", "将跳过的第一条消息"), "", found);
     }
     Ok(html! {

@@ -1,6 +1,7 @@
 //! Half messages that wait for their outcome, and outcomes that conflicted.
 
-use ledgermq_admin::PRODUCER_TRANSACTION_PREFIX;
+use ledgermq_admin::{ListedMessage, PRODUCER_TRANSACTION_PREFIX, RowOwner};
+use ledgermq_common::TransactionId;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::resolve_transaction_request::Action;
@@ -12,11 +13,11 @@ use maud::{Markup, html};
 use super::REFRESH_MS;
 use crate::format::{self, NONE};
 use crate::forms::{action, search};
-use crate::icons;
 use crate::layout::Section;
 use crate::page::{Failure, Page, ROWS, Reply, Result, View};
 use crate::widgets::Column::{Actions, Number, Text};
 use crate::widgets::{Tone, empty, message_link, pager, pill, section, table, tabs, topic_link};
+use crate::{icons, previews};
 
 pub async fn list(page: &Page) -> Result<Reply> {
     let (view, topic, after) =
@@ -27,11 +28,18 @@ pub async fn list(page: &Page) -> Result<Reply> {
             .admin
             .list_transaction_conflicts(wire::ListTransactionConflictsRequest { topic, after, max: ROWS })
             .await;
-        section(page, &list, |list| conflicts(page, list))
+        let rows = list.iter().flat_map(|list| &list.conflicts);
+        let halves = Vec::from_iter(rows.map(|of| half(&of.group, &of.topic, &of.transaction_id)));
+        let lines = previews::lines(page, &halves).await;
+        section(page, &list, |list| conflicts(page, list, &lines))
     } else {
         let request =
             wire::ListTransactionsRequest { topic, only_parked: view == "parked", after, max: ROWS };
-        section(page, &page.admin.list_transactions(request).await, |list| open(page, list))
+        let list = page.admin.list_transactions(request).await;
+        let rows = list.iter().flat_map(|list| &list.transactions);
+        let halves = Vec::from_iter(rows.map(|of| half(&of.group, &of.topic, &of.transaction_id)));
+        let lines = previews::lines(page, &halves).await;
+        section(page, &list, |list| open(page, list, &lines))
     };
     let views = [
         ("", page.t("Open", "未决")),
@@ -50,15 +58,22 @@ pub async fn list(page: &Page) -> Result<Reply> {
     })
 }
 
-fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
+/// `None` for the transaction of a Kafka producer, and for one whose topic is unknown.
+fn half<'a>(broker_group: &'a str, topic: &'a str, transaction_id: &str) -> Option<ListedMessage<'a>> {
+    let id = TransactionId::parse(transaction_id).ok().filter(|_| !topic.is_empty())?;
+    Some(ListedMessage { broker_group, owner: RowOwner::Topic(topic), offset: id.half.get() })
+}
+
+fn open(page: &Page, list: &wire::ListTransactionsResponse, lines: &[Markup]) -> Markup {
     let rows = html! {
-        @for of in &list.transactions {
+        @for (of, line) in list.transactions.iter().zip(lines) {
             @let is_parked = of.state() == State::Parked;
             @let is_half = !of.transaction_id.starts_with(PRODUCER_TRANSACTION_PREFIX);
             tr {
                 td {
                     @if is_half { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) }
                     @else { span.mono.clip { (of.transaction_id) " " (of.message_id) } }
+                    (line)
                 }
                 td { (topic_link(&of.topic)) }
                 td { @if is_parked { (pill(Tone::Warn, page.t("Parked", "已挂起"))) } @else { (pill(Tone::Info, page.t("Pending", "待确认"))) } }
@@ -91,7 +106,7 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
         }
     };
     let columns = [
-        Text(page.terms.message_id),
+        Text(page.t("Message", "消息")),
         Text(page.terms.topic),
         Text(page.terms.status),
         Number(page.t("Age", "已等待")),
@@ -111,11 +126,11 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse) -> Markup {
     }
 }
 
-fn conflicts(page: &Page, list: &wire::ListTransactionConflictsResponse) -> Markup {
+fn conflicts(page: &Page, list: &wire::ListTransactionConflictsResponse, lines: &[Markup]) -> Markup {
     let rows = html! {
-        @for of in &list.conflicts {
+        @for (of, line) in list.conflicts.iter().zip(lines) {
             tr {
-                td { @if of.message_id.is_empty() { span.mono.clip { (of.transaction_id) } } @else { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) } }
+                td { @if of.message_id.is_empty() { span.mono.clip { (of.transaction_id) } } @else { (message_link(&of.topic, &of.message_id, &position(&of.group, &of.transaction_id), "")) } (line) }
                 td { (topic_link(&of.topic)) }
                 td {
                     (pill(Tone::Bad, match of.kind() {
@@ -140,7 +155,7 @@ fn conflicts(page: &Page, list: &wire::ListTransactionConflictsResponse) -> Mark
         }
     };
     let columns = [
-        Text(page.terms.message_id),
+        Text(page.t("Message", "消息")),
         Text(page.terms.topic),
         Text(page.t("Conflict", "冲突")),
         Text(page.t("Time", "时间")),
@@ -202,6 +217,6 @@ pub async fn resolve(page: &Page) -> Result<Reply> {
 }
 
 fn position(broker_group: &str, transaction_id: &str) -> String {
-    let id = ledgermq_common::TransactionId::parse(transaction_id);
+    let id = TransactionId::parse(transaction_id);
     id.map(|id| format!("{broker_group}:{}", id.half.get())).unwrap_or_default()
 }

@@ -68,6 +68,8 @@ pub(super) fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::QueryMessages(_)
         | Operation::FindMessages(_)
         | Operation::ScanBodies(_)
+        | Operation::SearchStep(_)
+        | Operation::ReadBodyStarts(_)
         | Operation::ReadTail(_)
         | Operation::CountMessages(_)
         | Operation::ListTransactionConflicts(_)
@@ -180,6 +182,12 @@ pub(super) async fn execute(
         }
         Operation::ScanBodies(request) => {
             Answered::ScannedBodies(inspect::scan_bodies(&hosted.inspector, request).await?)
+        }
+        Operation::SearchStep(request) => {
+            Answered::SearchedStep(inspect::search_step(&hosted.inspector, request.clone()).await?)
+        }
+        Operation::ReadBodyStarts(request) => {
+            Answered::Messages(inspect::read_body_starts(&hosted.inspector, request).await?)
         }
         Operation::ReadTail(request) => Answered::Tail(inspect::read_tail(&hosted.inspector, request).await?),
         Operation::CountMessages(request) => {

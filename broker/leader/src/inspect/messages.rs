@@ -1,15 +1,18 @@
-//! Pending timers, and the newest messages of a topic.
+//! Pending timers, the newest messages of a topic, and the bodies of listed messages.
 
 use std::cmp::Reverse;
 
 use bytes::Bytes;
+use ledgermq_admin::BODY_START_BYTES;
 use ledgermq_common::clock::UnixMillis;
+use ledgermq_common::names::dead_letter_topic;
 use ledgermq_common::recall_handle::RecallHandle;
 use ledgermq_common::{PhysicalOffset, QueueId};
-use ledgermq_edge::request::topic_not_found;
+use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::inspection::{ReadTimers, TimerKey};
 use ledgermq_proto::admin::query_messages_request::By;
+use ledgermq_proto::admin::read_body_starts::Of;
 use ledgermq_state::{FoundRecord, PendingTimer};
 
 use super::selected_topic;
@@ -21,6 +24,7 @@ use crate::messages::message_query::{self, read_found};
 const TIMERS_PER_SCAN: usize = 4_096;
 /// A page of one topic ends early after this many scans.
 const SCANS_PER_PAGE_MAX: usize = 64;
+const BODY_STARTS_MAX: usize = 100;
 
 pub(super) fn timers(kernel: &Kernel, request: &ReadTimers) -> Result<wire::Inspected, Ended> {
     let only = selected_topic(kernel, &request.topic)?;
@@ -94,18 +98,57 @@ pub(super) fn newest(
         newest_of((0..topic.settings.queues).map(QueueId).collect(), 1).map(|(queue, _)| queue).collect();
     let mut page = wire::QueryMessagesResponse::default();
     for (queue, offset) in newest_of(candidates, request.max) {
-        let query = wire::QueryMessagesRequest {
-            topic: request.topic.clone(),
-            by: Some(By::Place(wire::Place { group: String::new(), queue: queue.get(), offset })),
-            with_body: true,
-            ..wire::QueryMessagesRequest::default()
-        };
-        for mut message in message_query::query(kernel, &query)?.messages {
-            // A copy, so that the page does not hold whole bodies.
-            let start = message.body.get(..request.body_bytes_max as usize).unwrap_or(&message.body);
-            message.body = Bytes::copy_from_slice(start);
-            page.messages.push(message);
-        }
+        let by = By::Place(wire::Place { group: String::new(), queue: queue.get(), offset });
+        page.messages.extend(with_body_start(kernel, &request.topic, by, request.body_bytes_max as usize)?);
     }
     Ok(page)
+}
+
+pub(super) fn body_starts(
+    kernel: &Kernel,
+    request: &wire::ReadBodyStarts,
+) -> Result<wire::QueryMessagesResponse, Ended> {
+    let Some(of) = request.of.as_ref().filter(|_| request.offsets.len() <= BODY_STARTS_MAX) else {
+        let why = format!("specify a topic or a consumer group, and at most {BODY_STARTS_MAX} offsets");
+        return Err(Refused::new(Code::BadRequest, why).into());
+    };
+    let mut page = wire::QueryMessagesResponse::default();
+    for &offset in &request.offsets {
+        let found = match of {
+            Of::Topic(topic) => {
+                let by = By::Record(wire::Record { group: String::new(), physical_offset: offset });
+                // The record may be of any topic, and only this one is authorized.
+                let found = with_body_start(kernel, topic, by, BODY_START_BYTES)?
+                    .filter(|found| found.topic == *topic);
+                found.map(|found| wire::QueriedMessage { physical_offset: offset, ..found })
+            }
+            Of::ConsumerGroup(name) => {
+                let by = By::Place(wire::Place { group: String::new(), queue: 0, offset });
+                with_body_start(kernel, &dead_letter_topic(name), by, BODY_START_BYTES)?
+            }
+        };
+        page.messages
+            .extend(found.map(|found| wire::QueriedMessage { properties: Default::default(), ..found }));
+    }
+    Ok(page)
+}
+
+/// `by` names one message.
+fn with_body_start(
+    kernel: &Kernel,
+    topic: &str,
+    by: By,
+    bytes_max: usize,
+) -> Result<Option<wire::QueriedMessage>, Ended> {
+    let query = wire::QueryMessagesRequest {
+        topic: topic.to_owned(),
+        by: Some(by),
+        with_body: true,
+        ..Default::default()
+    };
+    Ok(message_query::query(kernel, &query)?.messages.pop().map(|message| {
+        // A copy, so that the page does not hold whole bodies.
+        let body = Bytes::copy_from_slice(message.body.get(..bytes_max).unwrap_or(&message.body));
+        wire::QueriedMessage { body, ..message }
+    }))
 }

@@ -5,9 +5,9 @@
 //! | [`ranking`] | the names of the topics or consumer groups that match a search, with a value to sort by |
 //! | [`stats`] | the sizes, rates and lag of the names on one page |
 //! | [`history`] | the samples of the last 15 minutes; [`partition_history`] reads their partition groups |
-//! | [`messages`] | pending timers, and the newest messages of a topic |
+//! | [`messages`] | pending timers, the newest messages of a topic, and the bodies of listed messages |
 //! | [`health`] | problems with transactions, topics and consumer groups; [`expiry`] finds messages about to expire |
-//! | [`search`] | the bodies of a range of time, which [`pattern`] compares |
+//! | [`search`] | the bodies of a range of time |
 //! | [`tail`] | the next messages of each queue |
 //! | [`trace`], [`why`] | the history and the state of one message |
 //! | [`losses`] | messages that were deleted unread |
@@ -19,7 +19,6 @@ pub(crate) mod lite;
 mod losses;
 mod messages;
 mod partition_history;
-mod pattern;
 mod ranking;
 mod search;
 mod stats;
@@ -99,14 +98,34 @@ pub(crate) async fn newest_messages(
     off_thread(inspector, move |inspector| messages::newest(&inspector.kernel, &request)).await
 }
 
+pub(crate) async fn read_body_starts(
+    inspector: &Arc<Inspector>,
+    request: &wire::ReadBodyStarts,
+) -> Result<wire::QueryMessagesResponse, Ended> {
+    let request = request.clone();
+    off_thread(inspector, move |inspector| messages::body_starts(&inspector.kernel, &request)).await
+}
+
+/// Without schemas, every candidate is a match.
 pub(crate) async fn scan_bodies(
     inspector: &Arc<Inspector>,
     request: &wire::ScanBodies,
 ) -> Result<wire::ScannedBodies, Ended> {
-    let (request, turn) = (request.clone(), SCANNING.acquire().await);
+    let step =
+        search_step(inspector, wire::SearchStep { scan: Some(request.clone()), schemas: None }).await?;
+    let messages = step.candidates.into_iter().filter_map(|candidate| candidate.message).collect();
+    Ok(wire::ScannedBodies { messages, ..step.scanned.unwrap_or_default() })
+}
+
+pub(crate) async fn search_step(
+    inspector: &Arc<Inspector>,
+    request: wire::SearchStep,
+) -> Result<wire::SearchedStep, Ended> {
+    let scan = request.scan.ok_or_else(|| Refused::new(Code::BadRequest, "scan: specify the step"))?;
+    let (schemas, turn) = (request.schemas.unwrap_or_default(), SCANNING.acquire().await);
     off_thread(inspector, move |inspector| {
         let _turn = turn;
-        Ok(search::scan(&inspector.kernel, &request)?)
+        Ok(search::scan(&inspector.kernel, &scan, &schemas)?)
     })
     .await
 }

@@ -1,23 +1,25 @@
 //! One step of a search in bodies, and the count of the messages in a range of time.
 //!
 //! A step reads what a consumer would get, queue by queue, and keeps nothing for the next step. It holds one record at
-//! a time, and opens batches without the cache, which is for consumers.
+//! a time, and opens batches without the cache, which is for consumers. It returns a body that needs a schema whole,
+//! for the node that got the call to decode.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ledgermq_admin::{Compared, MATCH_BODY_BYTES, Pattern, needs_schema};
 use ledgermq_common::QueueId;
 use ledgermq_common::body::{CONTENT_BYTES_MAX, content};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_edge::request::{Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::queried_message::Origin;
+use ledgermq_proto::admin::searched_step::Candidate;
 use ledgermq_state::{IndexEntry, Isolation, OpenedBatch, Span, SpanContent, StoredMessage, TopicView};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::pattern::Pattern;
 use crate::kernel::Kernel;
 use crate::kernel::records::{origin_of, read_batch, read_record};
 use crate::messages::message_query::holds_references;
@@ -25,9 +27,10 @@ use crate::messages::message_query::holds_references;
 /// A step ends after the record during which this time has passed.
 const STEP: Duration = Duration::from_millis(250);
 const SPANS_PER_READ: usize = 256;
-const BODY_SHOWN_BYTES: usize = 512;
 /// A step ends when its matches are larger.
 const MATCHES_BYTES_MAX: usize = 1024 * 1024;
+/// It also ends when the messages that need a schema are larger. Decoding them takes about as long as a step.
+const UNDECODED_BYTES_MAX: usize = 512 * 1024;
 const EXPIRED: &str = "it expired during the search";
 
 pub(super) fn count(
@@ -41,12 +44,17 @@ pub(super) fn count(
     Ok(wire::MessageCount { messages: ranges.map(|range| range.end - range.start).sum(), to_ms })
 }
 
-pub(super) fn scan(kernel: &Kernel, request: &wire::ScanBodies) -> Result<wire::ScannedBodies, Refused> {
+pub(super) fn scan(
+    kernel: &Kernel,
+    request: &wire::ScanBodies,
+    schemas: &wire::SchemaSources,
+) -> Result<wire::SearchedStep, Refused> {
     let topic = kernel.state.topic(&request.topic).ok_or_else(|| topic_not_found(&request.topic))?;
     let mut step = Step {
         kernel,
         topic: &topic,
         pattern: Pattern::new(&request.text, &request.field),
+        schemas,
         ends: Instant::now() + STEP,
         // A Deny rule may hide a retry or a dead letter, and then the cursor must not tell that it matched.
         messages_left: request.max_searched.min(if holds_references(&topic) {
@@ -54,9 +62,12 @@ pub(super) fn scan(kernel: &Kernel, request: &wire::ScanBodies) -> Result<wire::
         } else {
             u32::MAX
         }),
-        matches_max: request.max as usize,
+        matches_left: request.max,
         matches_bytes: 0,
+        undecoded_bytes: 0,
         queue: QueueId(request.queue),
+        queue_start: 0,
+        candidates: Vec::new(),
         result: wire::ScannedBodies::default(),
     };
     for queue in queues(kernel, &topic, request.queue) {
@@ -64,7 +75,7 @@ pub(super) fn scan(kernel: &Kernel, request: &wire::ScanBodies) -> Result<wire::
         if queue.get() == request.queue {
             start = request.offset.clamp(start, end);
         }
-        step.queue = queue;
+        (step.queue, step.queue_start) = (queue, start);
         let is_late = queue.get() != request.queue && step.is_over();
         let stopped = if is_late { Some(start) } else { step.read_queue(start..end) };
         step.result.searched += stopped.unwrap_or(end) - start;
@@ -73,7 +84,7 @@ pub(super) fn scan(kernel: &Kernel, request: &wire::ScanBodies) -> Result<wire::
             break;
         }
     }
-    Ok(step.result)
+    Ok(wire::SearchedStep { scanned: Some(step.result), candidates: step.candidates })
 }
 
 /// The queues of a topic from `first` on, followed by those of its lite topics.
@@ -98,20 +109,29 @@ fn offsets(kernel: &Kernel, topic: &TopicView, queue: QueueId, stored_ms: Range<
 struct Step<'a> {
     kernel: &'a Kernel,
     topic: &'a TopicView,
-    pattern: Pattern<'a>,
+    pattern: Pattern,
+    schemas: &'a wire::SchemaSources,
     ends: Instant,
     messages_left: u32,
-    matches_max: usize,
+    matches_left: u32,
     matches_bytes: usize,
+    undecoded_bytes: usize,
     queue: QueueId,
+    /// The offset at which the step began to read `queue`.
+    queue_start: u64,
+    candidates: Vec<Candidate>,
     result: wire::ScannedBodies,
 }
+
+/// The message is present if it matches, or if its body needs a schema.
+type Examined = (Option<StoredMessage>, Compared);
 
 impl Step<'_> {
     fn is_full(&self) -> bool {
         self.messages_left == 0
-            || self.result.messages.len() >= self.matches_max
+            || self.matches_left == 0
             || self.matches_bytes >= MATCHES_BYTES_MAX
+            || self.undecoded_bytes >= UNDECODED_BYTES_MAX
     }
 
     fn is_over(&self) -> bool {
@@ -170,8 +190,16 @@ impl Step<'_> {
                 None => self.find_single(entry),
             };
             match found {
-                Ok(Some(stored)) => self.push(stored, offset, entry),
-                Ok(None) => {}
+                Ok((stored, Compared { excerpt, problem })) => {
+                    // Where a Deny rule may hide the message, the count must not tell that it matched.
+                    let problem = problem.filter(|_| excerpt.is_none() || holds_references(self.topic));
+                    if let Some(stored) = stored {
+                        self.push(stored, excerpt, offset, entry);
+                    }
+                    if let Some(problem) = problem {
+                        self.unread(offset, 1, problem);
+                    }
+                }
                 Err(reason) => self.unread(offset, 1, &reason),
             }
         }
@@ -184,31 +212,45 @@ impl Step<'_> {
         record.ok_or(EXPIRED)?.open().map_err(|error| error.to_string())
     }
 
-    fn find_in_batch(
-        &self,
-        batch: &OpenedBatch,
-        offset: u64,
-        entry: IndexEntry,
-    ) -> Result<Option<StoredMessage>, String> {
+    fn find_in_batch(&self, batch: &OpenedBatch, offset: u64, entry: IndexEntry) -> Result<Examined, String> {
         let position = entry.in_batch.map_or(0, |in_batch| in_batch.position);
         let record = batch.record(position).ok_or("its batch has too few messages")?;
-        if !self.pattern.matches(record.value.unwrap_or_default())? {
-            return Ok(None);
+        let (is_candidate, compared) = self.examine(&self.topic.name, record.value.unwrap_or_default());
+        if !is_candidate {
+            return Ok((None, compared));
         }
         let group = self.kernel.state.group_of_place(self.kernel.id, batch.topic, batch.queue, offset);
-        Ok(batch.message(position, group, offset, entry.stored_at))
+        Ok((batch.message(position, group, offset, entry.stored_at), compared))
     }
 
     /// The message has its decompressed body.
-    fn find_single(&self, entry: IndexEntry) -> Result<Option<StoredMessage>, String> {
+    fn find_single(&self, entry: IndexEntry) -> Result<Examined, String> {
         let stored = read_record(self.kernel, entry).map_err(|error| error.message)?.ok_or(EXPIRED)?;
         let body = content(&stored.body, stored.body_encoding).ok_or_else(|| {
             format!("the compressed body is damaged, or holds more than {CONTENT_BYTES_MAX} bytes")
         })?;
-        Ok(self.pattern.matches(&body)?.then_some(StoredMessage { body, ..stored }))
+        let topic = stored.dead_letter.as_ref().map_or(&self.topic.name, |from| &from.topic_name);
+        let (is_candidate, compared) = self.examine(topic, &body);
+        Ok((is_candidate.then_some(StoredMessage { body, ..stored }), compared))
     }
 
-    fn push(&mut self, stored: StoredMessage, offset: u64, entry: IndexEntry) {
+    /// The flag says whether the message is a candidate. `topic` is the one that it was sent to.
+    fn examine(&self, topic: &str, body: &[u8]) -> (bool, Compared) {
+        if needs_schema(self.schemas, topic, body) {
+            return (true, Compared::default());
+        }
+        let compared = self.pattern.compare(body);
+        (compared.excerpt.is_some(), compared)
+    }
+
+    fn push(
+        &mut self,
+        stored: StoredMessage,
+        excerpt: Option<wire::Excerpt>,
+        offset: u64,
+        entry: IndexEntry,
+    ) {
+        let body_bytes_max = if excerpt.is_some() { MATCH_BODY_BYTES } else { usize::MAX };
         let message = wire::QueriedMessage {
             group: self.kernel.name.to_string(),
             topic: self.topic.name.clone(),
@@ -222,12 +264,18 @@ impl Step<'_> {
             keys: stored.properties.keys,
             body_bytes: u32::try_from(stored.body.len()).unwrap_or(u32::MAX),
             // A copy, so that the page does not hold whole batches.
-            body: Bytes::copy_from_slice(stored.body.get(..BODY_SHOWN_BYTES).unwrap_or(&stored.body)),
+            body: Bytes::copy_from_slice(stored.body.get(..body_bytes_max).unwrap_or(&stored.body)),
             origin: stored.dead_letter.map(|from| Origin { topic: from.topic_name, attempts: from.attempts }),
             ..wire::QueriedMessage::default()
         };
-        self.matches_bytes += message.encoded_len();
-        self.result.messages.push(message);
+        if excerpt.is_some() {
+            self.matches_left -= 1;
+            self.matches_bytes += message.encoded_len();
+        } else {
+            self.undecoded_bytes += message.encoded_len();
+        }
+        let (searched, unread) = (self.result.searched + offset - self.queue_start, self.result.unread);
+        self.candidates.push(Candidate { message: Some(message), excerpt, searched, unread });
     }
 
     fn unread(&mut self, offset: u64, count: u64, reason: &str) {

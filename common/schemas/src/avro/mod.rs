@@ -6,19 +6,19 @@ mod union;
 
 use serde_avro_fast::schema::{RegularType, SchemaMut};
 
+pub(crate) use self::schema::parse;
 use crate::Decoded;
 use crate::json::Json;
-use crate::schema::{Framing, Schema, split_header};
+use crate::schema::{Framing, split_header};
 
-pub(crate) fn decode(schema: &Schema, body: &[u8], framing: Framing) -> Result<Decoded, String> {
-    let parsed = schema::parse(schema).map_err(|reason| format!("the schema is invalid: {reason}"))?;
+pub(crate) fn decode(schema: &SchemaMut, body: &[u8], framing: Framing) -> Result<Decoded, String> {
     let decoded = match (split_header(body), framing) {
-        (None, _) => datum::decode(&parsed, body),
-        (Some((_, rest)), Framing::Confluent) => after_header(&parsed, rest),
+        (None, _) => datum::decode(schema, body),
+        (Some((_, rest)), Framing::Confluent) => after_header(schema, rest),
         // A datum may begin with a zero byte too.
-        (Some((_, rest)), Framing::Unknown) => match datum::decode(&parsed, body) {
+        (Some((_, rest)), Framing::Unknown) => match datum::decode(schema, body) {
             Ok(whole) if whole.problem.is_empty() => Ok(whole),
-            whole => after_header(&parsed, rest).or_else(|reason| whole.map_err(|_| reason)),
+            whole => after_header(schema, rest).or_else(|reason| whole.map_err(|_| reason)),
         },
     };
     decoded.map_err(|reason| format!("the body cannot be decoded with the schema: {reason}"))

@@ -10,7 +10,7 @@ use crate::schema::{NAME_BYTES_MAX, Schema, name_too_long};
 /// The fields of all records, with each field that is itself a record replaced by its own fields.
 const EXPANDED_FIELDS_MAX: usize = 100_000;
 
-pub(super) fn parse(schema: &Schema) -> Result<SchemaMut, String> {
+pub(crate) fn parse(schema: &Schema) -> Result<SchemaMut, String> {
     let (mut records, mut texts) = (Records::default(), Vec::new());
     for text in schema.texts() {
         let mut of = serde_json::from_str(text).map_err(|error| error.to_string())?;

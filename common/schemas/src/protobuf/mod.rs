@@ -8,23 +8,22 @@ mod schema;
 
 use ledgermq_common::names::excerpt;
 
-pub(crate) use self::schema::{imports, is_built_in};
+pub(crate) use self::schema::{Compiled, compile, imports, is_built_in};
 use crate::Decoded;
 use crate::json::Json;
-use crate::schema::{Schema, split_header};
+use crate::schema::split_header;
 
 /// The JSON begins with `@type` if the header names another type than the first.
-pub(crate) fn decode(schema: &Schema, body: &[u8]) -> Result<Decoded, String> {
-    let compiled = schema::compile(schema).map_err(|reason| format!("the schema is invalid: {reason}"))?;
+pub(crate) fn decode(compiled: &Compiled, body: &[u8]) -> Result<Decoded, String> {
     let first = compiled.file.messages().next();
-    let configured = schema.message.as_ref().map(|name| {
+    let configured = compiled.message.as_ref().map(|name| {
         let found = compiled.file.parent_pool().get_message_by_name(name);
         found.ok_or_else(|| format!("the schema has no message {}; give its full name", excerpt(name)))
     });
     let (configured, mut json) = (configured.transpose()?, Json::default());
     // No message begins with a zero byte, which would be the field number 0.
     let (named, payload) = match split_header(body) {
-        Some((_, mut rest)) => (header::named_type(&compiled, &mut rest), rest),
+        Some((_, mut rest)) => (header::named_type(compiled, &mut rest), rest),
         None => (None, body),
     };
     let of = match (&configured, &named) {

@@ -15,10 +15,12 @@ use crate::schema::{NAME_BYTES_MAX, Schema, name_too_long};
 /// The name of the schema among its imports.
 const ROOT: &str = "<schema>";
 
-pub(super) struct Compiled {
+pub(crate) struct Compiled {
     pub file: FileDescriptor,
     /// The full names of the types that the compiler has added to `file` for its maps.
     pub map_entries: BTreeSet<String>,
+    /// The full name of the configured message.
+    pub message: Option<String>,
 }
 
 /// The imports of a file, except for Google's well-known types and Confluent's options.
@@ -32,7 +34,7 @@ pub(crate) fn is_built_in(import: &str) -> bool {
     built_in::source(import).is_some()
 }
 
-pub(super) fn compile(schema: &Schema) -> Result<Compiled, String> {
+pub(crate) fn compile(schema: &Schema) -> Result<Compiled, String> {
     let (mut files, mut map_entries) = (Files::default(), BTreeSet::new());
     for (name, text) in &schema.references {
         files.0.insert(name.clone(), parse(name, text)?);
@@ -42,7 +44,7 @@ pub(super) fn compile(schema: &Schema) -> Result<Compiled, String> {
     files.0.insert(ROOT.to_owned(), root);
     let pool = Compiler::with_file_resolver(files).open_file(ROOT).map_err(invalid)?.descriptor_pool();
     let file = pool.get_file_by_name(ROOT).ok_or("it was not compiled")?;
-    Ok(Compiled { file, map_entries })
+    Ok(Compiled { file, map_entries, message: schema.message.clone() })
 }
 
 /// Some registries serve the entry types in the text. Their option is not interpreted yet, so they are not found.

@@ -102,6 +102,9 @@ fn filter_result(
         Answered::ScannedBodies(step) => {
             step.messages.retain(|message| intents_of(message).into_iter().all(shows))
         }
+        Answered::SearchedStep(step) => {
+            step.candidates.retain(|of| of.message.iter().flat_map(intents_of).all(shows));
+        }
         Answered::Tail(part) => part.messages.retain(|message| intents_of(message).into_iter().all(shows)),
         Answered::FoundMessages(found) if is_by_record(request) => {
             for message in &found.messages {

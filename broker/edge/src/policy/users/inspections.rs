@@ -4,7 +4,9 @@ use ledgermq_access::AUDIT_TOPIC;
 use ledgermq_common::audit::{Value, fields, json};
 use ledgermq_common::names::{dead_letter_topic, excerpt};
 use ledgermq_proto::admin::group_operation::Operation;
-use ledgermq_proto::admin::{GroupOperation, find_messages, inspection, query_messages_request};
+use ledgermq_proto::admin::{
+    GroupOperation, SearchStep, find_messages, inspection, query_messages_request, read_body_starts,
+};
 use ledgermq_proto::forward::{DeviceRequest, device_request};
 
 use super::Guard;
@@ -64,7 +66,7 @@ fn described(request: &GroupRequest) -> Option<(&'static str, String, Named)> {
             ("query messages", of.topic.clone(), named)
         }
         // The text is a part of a body, which the audit log never stores.
-        Operation::ScanBodies(of) => {
+        Operation::ScanBodies(of) | Operation::SearchStep(SearchStep { scan: Some(of), .. }) => {
             let field = (!of.field.is_empty()).then(|| ("field", of.field.clone()));
             ("search messages", of.topic.clone(), field)
         }
@@ -75,6 +77,10 @@ fn described(request: &GroupRequest) -> Option<(&'static str, String, Named)> {
             ("list audit log", AUDIT_TOPIC.to_owned(), None)
         }
         Operation::ReadTail(of) => ("tail messages", of.topic.clone(), None),
+        Operation::ReadBodyStarts(of) => match of.of.as_ref()? {
+            read_body_starts::Of::Topic(name) => ("query messages", name.clone(), None),
+            read_body_starts::Of::ConsumerGroup(name) => ("list dead letters", dead_letter_topic(name), None),
+        },
         Operation::ListNewestMessages(of) => ("list newest messages", of.topic.clone(), None),
         Operation::ListDeadLetters(of) => ("list dead letters", dead_letter_topic(&of.consumer_group), None),
         Operation::Why(of) | Operation::ExplainMessage(of) => {

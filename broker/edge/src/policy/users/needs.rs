@@ -9,6 +9,7 @@ use ledgermq_common::subjects::is_share_group;
 use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::inspection::Kind;
 use ledgermq_proto::admin::query_messages_request::By;
+use ledgermq_proto::admin::read_body_starts;
 use ledgermq_proto::admin::{GroupOperation, catalog_operation, find_messages, partition_group_operation};
 use ledgermq_proto::forward::device_request::Kind as Device;
 use ledgermq_proto::forward::producer_request::Request as ProducerRequest;
@@ -142,6 +143,11 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         Operation::QueryMessages(of) => Intent::BrowseTopic(&of.topic),
         Operation::FindMessages(of) => Intent::BrowseTopic(&of.topic),
         Operation::ScanBodies(of) => Intent::BrowseTopic(&of.topic),
+        Operation::SearchStep(of) => Intent::BrowseTopic(&of.scan.as_ref()?.topic),
+        Operation::ReadBodyStarts(of) => match of.of.as_ref()? {
+            read_body_starts::Of::Topic(name) => Intent::BrowseTopic(name),
+            read_body_starts::Of::ConsumerGroup(name) => Intent::BrowseGroup(name),
+        },
         Operation::ReadTail(of) => Intent::BrowseTopic(&of.topic),
         Operation::Why(of) | Operation::ExplainMessage(of) => Intent::BrowseTopic(&of.topic),
         Operation::ListNewestMessages(of) => Intent::BrowseTopic(&of.topic),

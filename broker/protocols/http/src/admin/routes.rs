@@ -68,6 +68,7 @@ routes! {
     GET "/v1/messages/{message_id}/timeline" show_timeline;
     GET "/v1/topics/{topic}/newest" list_newest_messages;
     POST "/v1/topics/{topic}/search" search_messages;
+    POST "/v1/topics/{topic}/matches" search_bodies;
     POST "/v1/topics/{topic}/tail" tail_messages;
     GET "/v1/topics/{topic}/count" show_message_count;
     GET "/v1/topics/{topic}/decoded" show_decoded_message;

@@ -76,6 +76,29 @@ impl Operator {
         }
     }
 
+    /// The offset and the `[match]` with its context for all pages, and the last page with the first reason.
+    fn excerpts(&self, mut request: SearchMessagesRequest) -> (Vec<String>, wire::MessageSearchPage) {
+        let (mut found, mut reasons) = (Vec::new(), Vec::new());
+        loop {
+            let wire::BodySearchPage { page, excerpts } =
+                call!(self, search_bodies(request.clone())).expect("a page");
+            let page = page.expect("its counts");
+            assert!(
+                excerpts.len() == page.messages.len()
+                    && (request.max == 0 || excerpts.len() <= request.max as usize)
+            );
+            for (message, wire::Excerpt { before, matched, after }) in page.messages.iter().zip(excerpts) {
+                found.push(format!("{} {before}[{matched}]{after}", message.offset()));
+            }
+            reasons.push(page.unread_reason.clone());
+            if page.next.is_empty() {
+                let unread_reason = reasons.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
+                return (found, wire::MessageSearchPage { unread_reason, ..page });
+            }
+            request.after = page.next;
+        }
+    }
+
     fn skip(&self, request: &SkipMessagesRequest) -> (u64, u64, u64) {
         let preview = eventually("a preview", || {
             call!(self, preview_skip(request.clone())).inspect_err(|error| eprintln!("{error}")).ok()
@@ -209,6 +232,117 @@ fn a_search_compares_json_fields_within_a_time_range_and_reports_what_it_cannot_
     ] {
         assert_rejected(call!(operator, search_messages(request)), reason);
     }
+}
+
+#[test]
+fn a_search_finds_text_as_it_is_shown_and_numbers_by_their_value() {
+    let cluster = start(1, 2);
+    let (mut client, operator) = (Client::of(&cluster.nodes[0]), Operator::at(&cluster, 0));
+    operator.create("orders");
+    client.create("orders");
+    let long = format!(r#"{{"a":"{0}needle{0}"}}"#, "x".repeat(2_000));
+    let bodies = [
+        r#"{"name":"M\u00fcller \"\u5f20\""}"#,
+        r#"{"url":"a\/b \ud83d\ude00"}"#,
+        r#"{"path":"\\u00fc \u202e\ud83d"}"#,
+        "{\n  \"amount\" : 250.00\n}",
+        r#"{"amount":"250.0"}"#,
+        r#"{"amount":2.5e2}"#,
+        r#"{"amount":"0250"}"#,
+        r#"{"amount":9007199254740993}"#,
+        r#"{"a":{},"a.b":{"c.d":[1]}}"#,
+        long.as_str(),
+    ];
+    client.append("orders", 0, &batch(&bodies, Codec::Zstd));
+    let around = format!("9 …{}[needle]{}…", "x".repeat(24), "x".repeat(40));
+    for (field, text, expected) in [
+        ("", "ü", &[r#"0 {"name":"M[ü]ller \"张\""}"#][..]),
+        ("", r#"r \"张"#, &[r#"0 {"name":"Mülle[r \"张]\""}"#]),
+        ("", r#"r "张"#, &[r#"0 {"name":"Mülle[r "张]""}"#]),
+        ("", r"M\u00fc", &[r#"0 {"name":"[M\u00fc]ller \"\u5f20\""}"#]),
+        ("", "/b 😀", &[r#"1 {"url":"a[/b 😀]"}"#]),
+        ("", "path", &[r#"2 {"[path]":"\\u00fc \u202e\ud83d"}"#]),
+        ("", r#""amount": 250"#, &[r#"3 {["amount": 250].00}"#]),
+        ("", "needle", &[around.as_str()]),
+        (
+            "amount",
+            "250",
+            &[r#"3 { "amount" : [250.00] }"#, r#"4 {"amount":["250.0"]}"#, r#"5 {"amount":[2.5e2]}"#],
+        ),
+        ("amount", "25", &[]),
+        ("amount", "-250", &[]),
+        ("amount", "9007199254740992", &[]),
+        ("a.b.c.d.0", "1", &[r#"8 {"a":{},"a.b":{"c.d":[[1]]}}"#]),
+    ] {
+        let (found, last) =
+            operator.excerpts(SearchMessagesRequest { field: field.into(), ..for_text("orders", text) });
+        assert!(found == expected && last.unread == 0, "{field} {text}: {found:?} {last:?}");
+    }
+
+    operator.send("orders", "binary", b"\x08\x2a\x12\x03abc", Encoding::Identity);
+    let (found, last) = operator.excerpts(for_text("orders", "abc"));
+    assert_eq!((found, last.unread), (vec!["10  * [abc]".to_owned()], 0));
+    let (_, last) = operator.excerpts(for_text("orders", "42"));
+    assert!(last.unread == 1 && last.unread_reason.starts_with("g:0:10: only the bytes"), "{last:?}");
+}
+
+#[test]
+fn a_search_decodes_bodies_and_counts_each_that_it_cannot_decode_once() {
+    const ORDERS: u16 = 90;
+    let folder = tempfile::tempdir().unwrap();
+    let avro = r#"{"type":"record","name":"Order","fields":[{"name":"id","type":"long"},
+        {"name":"amount","type":{"type":"bytes","logicalType":"decimal","precision":9,"scale":2}}]}"#;
+    std::fs::write(folder.path().join("orders.avsc"), avro).unwrap();
+    std::fs::write(
+        folder.path().join("clicks.proto"),
+        r#"syntax = "proto3"; message Click { int64 ms = 1; }"#,
+    )
+    .unwrap();
+    let closed = format!("http://127.0.0.1:{}", support::free_ports(1)[0]);
+    let cluster = start_with(1, |config| {
+        let files = ["orders={}/orders.avsc", "clicks={}/clicks.proto"];
+        config.schemas.files =
+            files.map(|entry| entry.replace("{}", &folder.path().to_string_lossy())).to_vec();
+        config.schemas.registry.clone_from(&closed);
+    });
+    let (mut client, operator) = (Client::of(&cluster.nodes[0]), Operator::at(&cluster, 0));
+    for topic in ["orders", "clicks", "events"] {
+        operator.create(topic);
+        client.create(topic);
+    }
+    let order = |n: u16| match n % 6 {
+        0 => b"\x54\x04\x61\xa8".to_vec(),
+        1 => b"\xff".to_vec(),
+        2 => br#"{"amount":250}"#.to_vec(),
+        3 => vec![0xff; ledgermq_schemas::BODY_BYTES_MAX + 1],
+        _ => b"\x02\x02\x01".to_vec(),
+    };
+    for n in (0..ORDERS).step_by(6) {
+        client.append("orders", 0, &batch(&Vec::from_iter((n..n + 6).map(order)), Codec::Lz4));
+    }
+    let pair =
+        |n| [format!(r#"{n} {{"id":42,"amount":["250.00"]}}"#), format!(r#"{} {{"amount":[250]}}"#, n + 2)];
+    let expected = Vec::from_iter((0..ORDERS).step_by(6).flat_map(pair));
+    for (max, max_searched) in [(0, 0), (1, 0), (3, 0), (0, 7)] {
+        let request =
+            SearchMessagesRequest { field: "amount".into(), max, max_searched, ..for_text("orders", "250") };
+        let (found, last) = operator.excerpts(request);
+        assert_eq!((&found, last.searched, last.unread), (&expected, 90, 30), "{max} {max_searched}");
+        assert!(last.unread_reason.starts_with("g:0:1: the body cannot be decoded"), "{last:?}");
+    }
+
+    operator.send("clicks", "known", &zlib(b"\x08\xe7\x24"), Encoding::Gzip);
+    operator.send("clicks", "newer", b"\x08\x01\x10\xe7\x24", Encoding::Identity);
+    let (found, last) = operator.excerpts(for_text("clicks", "4711"));
+    assert_eq!((found, last.unread), (vec![r#"0 {"ms":"[4711]"}"#.to_owned()], 1));
+    assert!(last.unread_reason.starts_with("g:0:1: the schema lacks fields"), "{last:?}");
+
+    // More schemas than one step fetches.
+    let events = Vec::from_iter((0..40).map(|id| [0, 0, 0, 0, id, 0x54]));
+    client.append("events", 0, &batch(&events, Codec::None));
+    let (found, last) = operator.excerpts(for_text("events", "42"));
+    assert_eq!((found.len(), last.searched, last.unread), (0, 40, 40));
+    assert!(last.unread_reason.starts_with("g:0:0: the schema registry is unreachable"), "{last:?}");
 }
 
 #[test]
