@@ -354,7 +354,7 @@ function search(card) {
     const [rows] = all("tbody", card);
     // The newest first. The rows that are there do not move, so they keep the focus.
     for (const row of all("tbody tr", fresh).reverse()) {
-      rows.insertBefore(row, [...rows.children].find((other) => storedAt(other) <= storedAt(row)) ?? null);
+      rows.insertBefore(row, all("tr", rows).find((other) => storedAt(other) <= storedAt(row)) ?? null);
     }
     all("[data-rows]", card).forEach((table) => (table.hidden = rows.children.length === 0));
     // The first reason stays, because a later step may have none.

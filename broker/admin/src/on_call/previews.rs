@@ -10,6 +10,7 @@ use ledgermq_proto::admin::group_operation::Operation;
 use ledgermq_proto::admin::read_body_starts::Of;
 use ledgermq_proto::rocketmq::Encoding;
 use ledgermq_schemas::{BODY_BYTES_MAX, Decoded};
+use tokio::time::{Instant, timeout_at};
 
 use super::decode::{needs_schema, schema_sources, schema_topic};
 use super::json_text::json_in;
@@ -96,10 +97,15 @@ impl Cluster {
                 }
             }
             let preview = |_: &[u8], of: Decoded| Preview { json: start_of(&of.json), problem: of.problem };
-            if let Ok(Ok(decoded)) =
-                tokio::time::timeout(DECODING_TIME_MAX, schemas.decode_many(bodies, preview)).await
+            let (ends, mut done) = (Instant::now() + DECODING_TIME_MAX, 0);
+            while done < bodies.len()
+                && let Ok(Ok(decoded)) =
+                    timeout_at(ends, schemas.decode_many(bodies[done..].to_vec(), preview)).await
             {
-                rows.into_iter().zip(decoded).for_each(|(row, preview)| previews[row] = preview);
+                for preview in decoded {
+                    previews[rows[done]] = preview;
+                    done += 1;
+                }
             }
             Ok(previews)
         })

@@ -81,7 +81,7 @@ fn open(page: &Page, list: &wire::ListTransactionsResponse, lines: &[Markup]) ->
                 td.n { (of.checks) }
                 td.n {
                     @if is_parked || !is_half { (NONE) }
-                    @else if of.next_check_ms < page.now_ms { (page.t("When a producer connects", "等待生产者上线")) }
+                    @else if of.next_check_ms < page.now_ms { div.phrase { (page.t("When a producer connects", "等待生产者上线")) } }
                     @else { (format::clock(of.next_check_ms)) }
                 }
                 td {
