@@ -197,6 +197,33 @@ impl Batch {
         Ok((self.amended(|header| header.max_timestamp = summary.max_timestamp), summary))
     }
 
+    /// Shows each record of a produced batch to `visit`, or why [`Self::validate`] rejects it. It ends at a record whose
+    /// length is wrong.
+    pub fn examine(
+        &self,
+        mut visit: impl FnMut(u32, Result<Record<'_>, BatchError>),
+    ) -> Result<(), BatchError> {
+        let content = self.content()?;
+        let mut rest = &content[..];
+        for index in 0..self.header.count {
+            let invalid = |reason| BatchError::Record { index, reason };
+            let length = take_count(&mut rest);
+            let Some((body, later)) = length.and_then(|length| rest.split_at_checked(length as usize)) else {
+                visit(index, Err(invalid("its length is malformed, or it is truncated")));
+                break;
+            };
+            let (found, limit) = (body.len(), RECORD_BYTES_MAX);
+            let record = if found > limit {
+                Err(BatchError::RecordTooLarge { index, unit: "bytes", found, limit })
+            } else {
+                Record::parse(body, &self.header).map_err(invalid)
+            };
+            visit(index, record.and_then(|record| check_produced_record(index, &record).map(|()| record)));
+            rest = later;
+        }
+        Ok(())
+    }
+
     /// Shows each record of a stored batch to `visit`. Offsets may have gaps, and the checksum is not verified.
     pub fn walk(&self, mut visit: impl FnMut(&Record<'_>)) -> Result<(), BatchError> {
         let limit = self.stored_content_bytes_max();

@@ -27,6 +27,10 @@ pub(crate) const ORDERED_PARTITIONS_MAX: usize = 50_000;
 /// Batches that are being validated on blocking threads, each with at most 32 MiB of content.
 pub(crate) const LONG_VALIDATIONS_MAX: usize = 8;
 
+/// The invalid records of one batch that a response names, and those of them that have a message of their own.
+pub(crate) const NAMED_RECORDS_MAX: usize = 10_000;
+pub(crate) const EXPLAINED_RECORDS_MAX: usize = 100;
+
 /// One Metadata response.
 pub(crate) const METADATA_TOPICS_MAX: usize = 100_000;
 pub(crate) const METADATA_PARTITIONS_MAX: usize = 500_000;

@@ -18,6 +18,8 @@ use ledgermq_kafka::ErrorCode;
 use tokio::time::{Instant, sleep};
 
 use super::Rejection;
+use super::invalid_records::{broken_rules, name_all};
+use crate::Front;
 
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
 /// A client pauses for the throttle time after the response, although the batch has already waited here. A short
@@ -31,11 +33,12 @@ pub(super) struct Outcome {
 }
 
 pub(super) async fn append(
-    edge: &Edge,
+    front: &Front,
     context: &CallContext,
     group: &GroupName,
     batches: Vec<NewBatch>,
 ) -> Outcome {
+    let edge = front.edge();
     let mut appended = attempt(edge, context, group, batches.clone()).await;
     let mut throttle_time = Duration::ZERO;
     // When the leader delays one batch, it delays all valid ones behind it, so the retries keep the order.
@@ -55,10 +58,15 @@ pub(super) async fn append(
             *result = retried.map_err(after_delay);
         }
     }
-    Outcome {
-        results: appended.results.into_iter().map(|result| result.map_err(rejection_of)).collect(),
-        throttle_time: throttle_time.max(appended.paced.min(REPORTED_WAIT_MAX)),
+    let mut results = Vec::with_capacity(batches.len());
+    for (result, sent) in appended.results.into_iter().zip(batches) {
+        let rules = result.as_ref().err().and_then(broken_rules);
+        results.push(match (result.map_err(rejection_of), rules) {
+            (Err(rejection), Some(rules)) => Err(name_all(front, sent.batch, rules, rejection).await),
+            (result, _) => result,
+        });
     }
+    Outcome { results, throttle_time: throttle_time.max(appended.paced.min(REPORTED_WAIT_MAX)) }
 }
 
 async fn attempt(

@@ -1,14 +1,16 @@
 //! Produce: [`prepare`] authorizes and validates the batches of a request, the [`Pipeline`] orders them, and
 //! [`append`] has a leader store them. Every `acks` value waits for a majority's disks; with 0 nothing is answered.
-//! [`order`] keeps the successor of a rejected batch from being stored.
+//! [`order`] keeps the successor of a rejected batch from being stored, and [`invalid_records`] says which records
+//! caused a rejection.
 
 mod append;
+mod invalid_records;
 mod order;
 mod pipeline;
 mod rules;
 
-use ledgermq_common::GroupName;
 use ledgermq_common::topic_config::MAX_MESSAGE_BYTES;
+use ledgermq_common::{GroupName, QueueId, TopicName};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::CallContext;
 use ledgermq_edge::request::records::NewBatch;
@@ -60,8 +62,8 @@ struct Accepted {
 struct Rejection {
     code: ErrorCode,
     message: Option<String>,
-    /// The index of the offending record.
-    record: Option<u32>,
+    /// The offending records.
+    records: Vec<BatchIndexAndErrorMessage>,
     /// See [`order`].
     is_challenge: bool,
 }
@@ -71,17 +73,20 @@ impl Rejection {
         Self { message: Some(message.into()), ..code.into() }
     }
 
+    fn of_record(self, index: u32) -> Self {
+        let batch_index_error_message = self.message.clone();
+        let record =
+            BatchIndexAndErrorMessage { batch_index: index.cast_signed(), batch_index_error_message };
+        Self { records: vec![record], ..self }
+    }
+
     /// The offset is -1: a 0 could be taken for a real one.
     fn into_response(self, index: i32) -> PartitionProduceResponse {
-        let record_errors = self.record.map(|record| BatchIndexAndErrorMessage {
-            batch_index: record.cast_signed(),
-            batch_index_error_message: self.message.clone(),
-        });
         PartitionProduceResponse {
             index,
             error_code: self.code,
             base_offset: -1,
-            record_errors: record_errors.into_iter().collect(),
+            record_errors: self.records,
             error_message: self.message,
             ..PartitionProduceResponse::default()
         }
@@ -90,7 +95,7 @@ impl Rejection {
 
 impl From<ErrorCode> for Rejection {
     fn from(code: ErrorCode) -> Self {
-        Self { code, message: None, record: None, is_challenge: false }
+        Self { code, message: None, records: Vec::new(), is_challenge: false }
     }
 }
 
@@ -99,9 +104,8 @@ impl From<BatchError> for Rejection {
         let (code, record) = match error {
             BatchError::Checksum { .. } | BatchError::Truncated { .. } => (ErrorCode::CORRUPT_MESSAGE, None),
             BatchError::UnknownCodec { .. } => (ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, None),
-            BatchError::RecordTooLarge { .. } | BatchError::ContentTooLarge { .. } => {
-                (ErrorCode::MESSAGE_TOO_LARGE, None)
-            }
+            BatchError::ContentTooLarge { .. } => (ErrorCode::MESSAGE_TOO_LARGE, None),
+            BatchError::RecordTooLarge { index, .. } => (ErrorCode::MESSAGE_TOO_LARGE, Some(index)),
             BatchError::Record { index, .. } => (ErrorCode::INVALID_RECORD, Some(index)),
             BatchError::Trailing { .. }
             | BatchError::Magic { .. }
@@ -109,7 +113,11 @@ impl From<BatchError> for Rejection {
             | BatchError::Header { .. }
             | BatchError::Count { .. } => (ErrorCode::INVALID_RECORD, None),
         };
-        Self { record, ..Self::new(code, error.to_string()) }
+        let rejection = Self::new(code, error.to_string());
+        match record {
+            Some(index) => rejection.of_record(index),
+            None => rejection,
+        }
     }
 }
 
@@ -259,8 +267,22 @@ impl Checker<'_> {
             batch = batch.with_log_append_time(log_append_time);
         }
 
+        match self.validate(topic.name.clone(), partition.queue, batch.clone(), rules.clone()).await {
+            Ok(validated) => Ok((partition.group.clone(), validated, log_append_time)),
+            Err(rejection) if rejection.records.is_empty() => Err(rejection),
+            Err(rejection) => Err(invalid_records::name_all(&call.front, batch, rules, rejection).await),
+        }
+    }
+
+    async fn validate(
+        &mut self,
+        name: TopicName,
+        queue: QueueId,
+        batch: Batch,
+        rules: Rules,
+    ) -> Result<NewBatch, Rejection> {
+        let header = batch.header();
         let weight = header.bytes * if header.codec == Codec::None { 1 } else { COMPRESSED_WEIGHT };
-        let (name, queue) = (topic.name.clone(), partition.queue);
         if weight <= INLINE_BYTES_MAX && rules.codec.is_none() {
             self.inline_bytes += weight;
             if self.inline_bytes > INLINE_BYTES_MAX {
@@ -270,16 +292,15 @@ impl Checker<'_> {
             let limit = INLINE_BYTES_MAX.min(4 * weight);
             match NewBatch::from_client(name.clone(), queue, batch.clone(), &self.born_host, limit) {
                 Err(BatchError::ContentTooLarge { .. }) => {}
-                validated => return Ok((partition.group.clone(), rules.apply(validated?)?, log_append_time)),
+                validated => return rules.apply(validated?),
             }
         }
         let (permit, born_host) =
-            (call.front.shared.validations.clone().acquire_owned().await, self.born_host.clone());
+            (self.call.front.shared.validations.clone().acquire_owned().await, self.born_host.clone());
         let validated = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             rules.apply(NewBatch::from_client(name, queue, batch, &born_host, CONTENT_BYTES_MAX)?)
         });
-        let validated = validated.await.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-        Ok((partition.group.clone(), validated?, log_append_time))
+        validated.await.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?
     }
 }

@@ -193,7 +193,7 @@ impl Pipeline {
             let (front, group) = (self.front.clone(), group.clone());
             lane.is_busy = true;
             self.commands.push(Box::pin(async move {
-                let outcome = append(front.edge(), &context, &group, batches).await;
+                let outcome = append(&front, &context, &group, batches).await;
                 (group, targets, outcome)
             }));
         }

@@ -24,8 +24,10 @@ fn are_enforced(call: &Call, group: &GroupName) -> bool {
     call.edge().router().leaders().feature_level(group) >= features::PARTITION_RETENTION
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Rules {
+    /// Only the leader rejects a batch for it.
+    needs_keys: bool,
     /// An older replica would show all headers to the other protocols.
     limits_headers: bool,
     timestamps: Option<RangeInclusive<i64>>,
@@ -36,9 +38,10 @@ pub(super) struct Rules {
 
 impl Rules {
     pub fn of(call: &Call, config: &TopicConfig, group: &GroupName, header: &BatchHeader) -> Self {
+        let needs_keys = config.is_compacted();
         if !are_enforced(call, group) {
             let limits_headers = header.bytes > HEADERS_BYTES_MAX || header.codec != Codec::None;
-            return Self { limits_headers, ..Self::default() };
+            return Self { needs_keys, limits_headers, ..Self::default() };
         }
         let limit =
             |setting: &Setting| config.get(setting)?.parse::<i64>().ok().filter(|limit| *limit < i64::MAX);
@@ -60,6 +63,7 @@ impl Rules {
             _ => header.codec,
         };
         Self {
+            needs_keys,
             limits_headers: false,
             timestamps,
             record_bytes_max,
@@ -67,14 +71,16 @@ impl Rules {
         }
     }
 
+    pub fn of_keys() -> Self {
+        Self { needs_keys: true, ..Self::default() }
+    }
+
     pub fn apply(&self, mut validated: NewBatch) -> Result<NewBatch, Rejection> {
         if self.limits_headers || self.timestamps.is_some() || self.record_bytes_max.is_some() {
             let mut first = None;
             validated.batch.walk(|record| {
                 if first.is_none() {
-                    first = self
-                        .violation(record)
-                        .map(|of| Rejection { record: Some(record.offset_delta), ..of });
+                    first = self.violation(record).map(|of| of.of_record(record.offset_delta));
                 }
             })?;
             first.map_or(Ok(()), Err)?;
@@ -88,7 +94,12 @@ impl Rules {
         Ok(validated)
     }
 
-    fn violation(&self, record: &Record<'_>) -> Option<Rejection> {
+    pub fn missing_key(&self, record: &Record<'_>) -> Option<Rejection> {
+        let why = "the topic is compacted, so every record needs a key";
+        (self.needs_keys && record.key.is_none()).then(|| Rejection::new(ErrorCode::INVALID_RECORD, why))
+    }
+
+    pub fn violation(&self, record: &Record<'_>) -> Option<Rejection> {
         let Record { timestamp, key, value, headers, .. } = *record;
         if let Some(allowed) = &self.timestamps
             && timestamp != NO_TIMESTAMP

@@ -10,6 +10,7 @@ mod data;
 mod failover;
 mod groups;
 mod histories;
+mod invalid_records;
 mod kept;
 mod on_call;
 mod other_protocols;
