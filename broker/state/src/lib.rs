@@ -99,7 +99,7 @@ pub use command::{
     DeletePartitionOffsets, DeleteRetained, DeleteTopic, DeliverySteps, DisconnectDevices, DrainGeneration,
     EndDeviceSession, EndTransaction, ExpireConsumerGroups, ExpireDevices, ExpireGroupMembers, ExpireLite,
     ExpireMessages, ExpirePartitionGroups, ExpiryCause, ExtendLeases, FireTimers, ForbidTopic,
-    GroupAttributes, GroupOptions, HalfRecord, HandOverSends, HoldMessageGroups, JoinGroup,
+    GroupAttributes, GroupOptions, HalfRecord, HandOverSends, Hidden, HoldMessageGroups, JoinGroup,
     JoinPartitionGroup, JoinTopic, KeepForSessions, LeaseExtension, LeaseInOrder, LeaseMessages, LeasePart,
     LeaveGroup, LeavePartitionGroup, Letter, LimitSessions, LiteAction, LiteStart, LockQueues, LockWish,
     Member, MemberProfile, MemberRef, MemberTooLong, MessageProperties, MessageRecordError, NewHalf,

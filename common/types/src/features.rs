@@ -196,6 +196,10 @@ pub const DIRECTORY: FeatureLevel = FeatureLevel::new(4);
 /// (`broker/state/src/kafka/partition_groups/ownership.rs`).
 pub const BROKER_ASSIGNMENTS: FeatureLevel = FeatureLevel::new(4);
 
+/// The coordinator matches the patterns of Kafka consumers, and a group stores the matches once
+/// (`broker/leader/src/kafka/partition_groups/subscriptions.rs`).
+pub const SHARED_MATCHES: FeatureLevel = FeatureLevel::new(5);
+
 /// A user is changed only if it is as the caller has read it, and its secret may be SCRAM credentials
 /// (`broker/admin/src/users/amendments.rs`).
 pub const USER_AMENDMENTS: FeatureLevel = FeatureLevel::new(4);

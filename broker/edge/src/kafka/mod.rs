@@ -3,6 +3,8 @@
 pub mod consumer_protocol;
 pub mod directory;
 pub mod partition_groups;
+pub mod pattern;
+pub mod permissions;
 pub mod producers;
 
 use crate::routing::Router;

@@ -69,6 +69,12 @@ impl Kafka {
         Ok(is_known().await?)
     }
 
+    /// Whether the leader of the home group is known to match the patterns of members.
+    pub async fn matches_patterns(&self, context: &CallContext) -> Result<bool, Refused> {
+        let home = self.router.home_group(context).await?;
+        Ok(self.router.all_know(context, &home, features::SHARED_MATCHES).await?)
+    }
+
     /// Executes a request on the leader of the home group. `group` is empty for a list.
     pub async fn partition_group_call(
         &self,

@@ -51,6 +51,7 @@ pub(crate) fn is_read_only(operation: &wire::DirectoryOperation) -> bool {
                 | Kind::ReadHistories(_)
                 | Kind::ReadTopicsOf(_)
                 | Kind::ReadTraits(_)
+                | Kind::ReadNames(_)
         )
     )
 }
@@ -92,6 +93,12 @@ pub(crate) async fn execute(
             let topics = with_part.map(|entry| entry.name.clone()).collect();
             Ok(wire::DirectoryPage { is_supported: true, topics, next, ..wire::DirectoryPage::default() })
         }
+        Some(Kind::ReadNames(after)) => Ok(wire::DirectoryPage {
+            is_supported: true,
+            groups: Some(group_list(&kernel.state)),
+            topics: kernel.state.catalog_names_after(after, NAMES_PER_PAGE),
+            ..wire::DirectoryPage::default()
+        }),
         Some(Kind::ReadTraits(from)) => {
             let page = kernel.state.consumer_group_traits(ConsumerGroupId(*from), TRAITS_PER_PAGE + 1);
             let next = page.get(TRAITS_PER_PAGE).map(|(id, ..)| id.get());

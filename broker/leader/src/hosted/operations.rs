@@ -275,9 +275,9 @@ pub(super) async fn execute(
         Operation::Catalog(of) => {
             Answered::Catalog(directory::catalog::execute(&hosted.directory, of).await?)
         }
-        Operation::PartitionGroup(of) => {
-            Answered::PartitionGroup(kafka::partition_groups::execute(&hosted.kafka, context, of).await?)
-        }
+        Operation::PartitionGroup(of) => Answered::PartitionGroup(
+            kafka::partition_groups::execute(&hosted.kafka, guard, context, of).await?,
+        ),
         Operation::TraceMessage(request) => Answered::Trace(trace::trace(&hosted.inspector, request).await?),
         Operation::ReadUsers(request) => Answered::Users(pages::read_users(&hosted.kernel, request).await?),
         Operation::ReadAccess(request) => Answered::Access(pages::read(&hosted.kernel, request).await?),

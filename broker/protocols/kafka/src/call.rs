@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ledgermq_admin::AdminService;
 use ledgermq_edge::Edge;
+use ledgermq_edge::kafka::permissions;
 use ledgermq_edge::policy::response_budget::{Charge, ResponseBudget};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::{CallContext, Code, DEADLINE_MS_MAX, Refused};
@@ -99,15 +100,7 @@ impl Call {
         if is_only_listed { self.context.by_this_node() } else { self.context.clone() }
     }
 
-    /// Kafka's `Describe` on a topic or group is the action `List`, because `Get` also reads messages. It permits these
-    /// intents on this port, where none of them returns a message.
     fn lists(&self, intent: Intent<'_>) -> bool {
-        let list = match intent {
-            Intent::LookUpTopic(name) | Intent::Seek(name) => Intent::ListTopic(name),
-            Intent::ListMembers(name) => Intent::ListGroup(name),
-            _ => return false,
-        };
-        let guard = self.edge().guard();
-        guard.is_on() && guard.vouches_for(&self.context, [list]) && !guard.hides(&self.context, intent)
+        permissions::lists(self.edge().guard(), &self.context, intent)
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | broker | a node with `listen.kafka`; its id is the node id |
 //! | rack | the zone of the node |
-//! | leader of a partition | the Raft leader of its broker group; during an election the last one |
+//! | leader of a partition | the Raft leader of its broker group; during an election the last one; none while no member responds |
 //! | leader epoch | rises with the Raft term of that leader. Clients follow a new leader only if the epoch has risen |
 //! | controller and coordinator | the leader of the home group |
 //!
@@ -45,7 +45,7 @@ pub(crate) struct Broker {
 
 /// The nodes of one broker group.
 pub(crate) struct Route {
-    /// The broker id and the epoch; `None` if no leader has ever been known here.
+    /// The broker id and the epoch; `None` if no leader has ever been known here, or no member responds.
     pub leader: Option<(i32, i32)>,
     /// The leader is the first, which Kafka's tools call the preferred one.
     pub replicas: Vec<i32>,
@@ -102,12 +102,13 @@ impl Cluster {
 
         let mut routes = BTreeMap::new();
         for (name, group) in &survey.cluster.groups {
-            let leader = leader_of(name).map(|(term, leader)| {
-                (leader.map_or(substitute, |(broker, _)| broker).id, leader_epoch::of(*term).cast_signed())
-            });
             let members = || group.members.iter().map(|member| member.node);
             let is_silent =
                 |node: &NodeId| !survey.nodes.get(node).is_some_and(|listing| listing.is_responsive);
+            let is_down = members().all(|node| is_silent(&node));
+            let leader = leader_of(name).filter(|_| !is_down).map(|(term, leader)| {
+                (leader.map_or(substitute, |(broker, _)| broker).id, leader_epoch::of(*term).cast_signed())
+            });
             let offline = members().filter(is_silent).filter_map(broker_id).collect();
             let mut replicas = Vec::from_iter(members().filter_map(broker_id));
             replicas.sort_by_key(|id| leader.is_none_or(|(leader, _)| leader != *id));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ledgermq_common::GroupName;
 use ledgermq_common::ids::leader_epoch;
-use ledgermq_edge::metadata::catalog::PartitionedTopic;
+use ledgermq_edge::metadata::catalog::TopicLayout;
 use ledgermq_edge::request::records::{Bounds, Position, Seek, SeekTarget};
 use ledgermq_kafka::{ErrorCode, OffsetFetchResponsePartitions};
 
@@ -50,7 +50,7 @@ pub(crate) fn check_fetch(
 /// The offset to store for a commit: no later than the end of the history in which the consumer reached it.
 pub(crate) async fn offset_to_commit(
     call: &Call,
-    topic: &PartitionedTopic,
+    topic: &TopicLayout,
     partition: i32,
     (offset, epoch): (i64, i32),
 ) -> Result<i64, ErrorCode> {
@@ -64,7 +64,7 @@ pub(crate) async fn offset_to_commit(
         return Ok(offset);
     }
     let seek =
-        Seek { topic: topic.name.clone(), queue: partition.queue, target: SeekTarget::HistoryEnd(seen) };
+        Seek { topic: topic.name().clone(), queue: partition.queue, target: SeekTarget::HistoryEnd(seen) };
     let found = call.edge().consumer().seek(&call.context, partition.group, vec![seek], false).await;
     let end = found
         .map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?
@@ -75,7 +75,7 @@ pub(crate) async fn offset_to_commit(
         return Ok(offset);
     };
     if call.front.shared.counters.may_log("commit_of_lost_offset") {
-        tracing::warn!(topic = %topic.name, partition = partition.index, offset, end, "lowered a commit from before a recovery");
+        tracing::warn!(topic = %topic.name(), partition = partition.index, offset, end, "lowered a commit from before a recovery");
     }
     Ok(end)
 }
@@ -88,7 +88,7 @@ pub(crate) async fn offset_to_commit(
 pub(crate) async fn add_epochs(
     call: &Call,
     histories: &BTreeMap<GroupName, u32>,
-    offsets: Vec<(&PartitionedTopic, &mut OffsetFetchResponsePartitions)>,
+    offsets: Vec<(&TopicLayout, &mut OffsetFetchResponsePartitions)>,
 ) {
     let mut by_group: BTreeMap<&GroupName, (Vec<_>, Vec<_>)> = BTreeMap::new();
     for (topic, offset) in offsets.into_iter().filter(|(_, of)| of.committed_offset > 0) {
@@ -97,7 +97,7 @@ pub(crate) async fn add_epochs(
         {
             offset.committed_leader_epoch = epoch_of(Some(*history));
             let (seeks, offsets) = by_group.entry(partition.group).or_default();
-            seeks.push(Seek { topic: topic.name.clone(), queue: partition.queue, target: SeekTarget::End });
+            seeks.push(Seek { topic: topic.name().clone(), queue: partition.queue, target: SeekTarget::End });
             offsets.push(offset);
         }
     }

@@ -1,11 +1,10 @@
 //! Metadata and DescribeTopicPartitions: the brokers, and the leader of each partition.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ledgermq_common::TopicName;
-use ledgermq_edge::metadata::catalog::{Lookup, Partition, PartitionedTopic};
+use ledgermq_edge::metadata::catalog::{LayoutLookup, Partition, TopicLayout};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_kafka::{
@@ -23,7 +22,7 @@ use crate::{Call, names};
 const PAGE_PARTITIONS_MAX: i32 = 2_000;
 
 /// A topic, or its entry with an error.
-type Entry = Result<Arc<PartitionedTopic>, MetadataResponseTopic>;
+type Entry = Result<TopicLayout, MetadataResponseTopic>;
 
 pub(crate) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
     let entries = match request.topics {
@@ -51,17 +50,17 @@ pub(crate) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         };
         let Some(left) = partitions_left.checked_sub(topic.partition_count() as usize) else {
             log_limit(call, METADATA_PARTITIONS_MAX, "partitions");
-            return failed(topic.name.as_str(), ErrorCode::POLICY_VIOLATION);
+            return failed(topic.name().as_str(), ErrorCode::POLICY_VIOLATION);
         };
         partitions_left = left;
         let wants_operations = request.include_topic_authorized_operations;
         MetadataResponseTopic {
-            name: Some(topic.name.to_string()),
-            topic_id: topic.id,
-            is_internal: topic.name.as_str() == ledgermq_access::AUDIT_TOPIC,
+            name: Some(topic.name().to_string()),
+            topic_id: topic.id(),
+            is_internal: topic.name().as_str() == ledgermq_access::AUDIT_TOPIC,
             partitions: topic.partitions().map(|partition| describe(&cluster, partition)).collect(),
             topic_authorized_operations: if wants_operations {
-                operations(call, topic.name.as_str())
+                operations(call, topic.name().as_str())
             } else {
                 i32::MIN
             },
@@ -102,14 +101,14 @@ async fn named_topics(call: &Call, topics: Vec<MetadataRequestTopic>, may_create
             Some((_, Ok(name))) => wanted.push(name),
         }
     }
-    let found = call.edge().metadata().partitioned_topics(&call.context, &wanted, may_create).await;
+    let found = call.edge().metadata().topic_layouts(&call.context, &wanted, may_create).await;
     entries.extend(wanted.iter().zip(found).map(|(name, found)| entry(call, name, found)));
     entries
 }
 
 async fn topic_by_id(call: &Call, topic_id: [u8; 16]) -> Entry {
-    let error_code = match call.edge().metadata().partitioned_topic_by_id(&call.context, topic_id).await {
-        Ok(topic) if call.may(Intent::LookUpTopic(topic.name.as_str())) => return Ok(topic),
+    let error_code = match call.edge().metadata().topic_layout_by_id(&call.context, topic_id).await {
+        Ok(topic) if call.may(Intent::LookUpTopic(topic.name().as_str())) => return Ok(topic),
         Ok(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         Err(refused) if refused.code == Code::TopicNotFound => ErrorCode::UNKNOWN_TOPIC_ID,
         Err(refused) => error_of(call, &refused),
@@ -129,7 +128,12 @@ async fn all_topics(call: &Call) -> Result<Vec<Entry>, Refused> {
         log_limit(call, METADATA_TOPICS_MAX, "topics");
         names.truncate(METADATA_TOPICS_MAX);
     }
-    let found = call.edge().metadata().partitioned_topics(&call.context, &names, false).await;
+    listed_topics(call, &names).await
+}
+
+/// Without the topics that were deleted after they were listed.
+async fn listed_topics(call: &Call, names: &[TopicName]) -> Result<Vec<Entry>, Refused> {
+    let found = call.edge().metadata().listed_layouts(&call.context, names).await?;
     Ok(names.iter().zip(found).map(|(name, found)| entry(call, name, found)).filter(exists).collect())
 }
 
@@ -157,13 +161,19 @@ pub(crate) async fn describe_topic_partitions(
     let mut room = request.response_partition_limit.clamp(1, PAGE_PARTITIONS_MAX) as usize;
     // Every topic that exists has a partition, so the page has at most that many topics.
     let mut names = names.split_off(&cursor.topic_name).into_iter();
-    let page = Vec::from_iter(
-        names.by_ref().take(room).map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() }),
-    );
-    let mut entries = named_topics(call, page, false).await;
-    entries.retain(|entry| !is_all || exists(entry));
+    let page = names.by_ref().take(room);
+    let mut entries = if is_all {
+        let page = Vec::from_iter(page.filter_map(|name| names::topic(&name).ok()));
+        let failed = |refused: Refused| {
+            Vec::from_iter(page.iter().map(|name| entry(call, name, Err(refused.clone()))))
+        };
+        listed_topics(call, &page).await.unwrap_or_else(failed)
+    } else {
+        let page = page.map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() });
+        named_topics(call, page.collect(), false).await
+    };
     entries.sort_by_cached_key(|entry| {
-        entry.as_ref().map_or_else(|failed| failed.name.clone(), |topic| Some(topic.name.to_string()))
+        entry.as_ref().map_or_else(|failed| failed.name.clone(), |topic| Some(topic.name().to_string()))
     });
     let queues = Vec::from_iter(entries.iter().flatten().map(|topic| topic.queues()));
     let cluster = call.front.cluster(&queues.iter().flat_map(|queues| queues.keys()).collect()).await;
@@ -173,13 +183,13 @@ pub(crate) async fn describe_topic_partitions(
             (entry, _) => {
                 let MetadataResponseTopic { error_code, name, .. } = entry.map_or_else(
                     |failed| failed,
-                    |topic| failed(topic.name.as_str(), ErrorCode::LEADER_NOT_AVAILABLE),
+                    |topic| failed(topic.name().as_str(), ErrorCode::LEADER_NOT_AVAILABLE),
                 );
                 response.topics.push(DescribedTopic { error_code, name, ..Default::default() });
                 continue;
             }
         };
-        let name = topic.name.as_str();
+        let name = topic.name().as_str();
         let first = if name == cursor.topic_name { cursor.partition_index.max(0) as usize } else { 0 };
         let mut rest = topic.partitions().skip(first).map(|partition| in_page(describe(cluster, partition)));
         let partitions = Vec::from_iter(rest.by_ref().take(room));
@@ -188,7 +198,7 @@ pub(crate) async fn describe_topic_partitions(
             response.topics.push(DescribedTopic {
                 error_code: ErrorCode::NONE,
                 name: Some(name.to_owned()),
-                topic_id: topic.id,
+                topic_id: topic.id(),
                 is_internal: name == ledgermq_access::AUDIT_TOPIC,
                 partitions,
                 topic_authorized_operations: operations(call, name),
@@ -219,7 +229,7 @@ fn in_page(of: MetadataResponsePartition) -> DescribedPartition {
     }
 }
 
-fn entry(call: &Call, name: &TopicName, found: Lookup) -> Entry {
+fn entry(call: &Call, name: &TopicName, found: LayoutLookup) -> Entry {
     found.map_err(|refused| failed(name.as_str(), error_of(call, &refused)))
 }
 

@@ -6,15 +6,11 @@ use std::time::Duration;
 use ledgermq_common::TopicName;
 use ledgermq_common::name_rules::{KAFKA_TOPIC_CHARS_MAX, is_kafka_topic};
 use ledgermq_common::names::excerpt;
-use ledgermq_edge::request::Refused;
-use regex_lite::{Regex, RegexBuilder};
+use ledgermq_edge::kafka::pattern::{InvalidPattern, Pattern};
+use ledgermq_edge::request::{Code, Refused};
 use tokio::time::Instant;
 
 use crate::Call;
-
-const PAGE_TOPICS: usize = 5_000;
-/// Of a compiled pattern, which bounds the time that it takes for each character.
-const PATTERN_BYTES_MAX: usize = 64 * 1024;
 
 /// The sorted names of the topics that Kafka clients can see, and when they were requested.
 #[derive(Default)]
@@ -22,26 +18,39 @@ pub(crate) struct TopicList(tokio::sync::Mutex<Option<(Instant, Arc<[TopicName]>
 
 /// Concurrent callers share one list. They filter it by their client's permissions.
 pub(crate) async fn list(call: &Call, age_max: Duration) -> Result<Arc<[TopicName]>, Refused> {
-    let (asked_at, as_node) = (Instant::now(), call.context.by_this_node());
+    let asked_at = Instant::now();
     let mut kept = call.front.shared.topic_list.0.lock().await;
     if let Some((_, names)) = kept.as_ref().filter(|(at, _)| *at + age_max > asked_at) {
         return Ok(Arc::clone(names));
     }
-    let (began, mut names, mut after) = (Instant::now(), Vec::new(), String::new());
-    loop {
-        let page = call.edge().metadata().topic_names(&as_node, &after, PAGE_TOPICS).await?;
-        let Some(last) = page.last() else { return Ok(Arc::clone(&kept.insert((began, names.into())).1)) };
-        after = last.to_string();
-        names.extend(page.into_iter().filter(|name| is_visible(name.as_str())));
-    }
+    let began = Instant::now();
+    let mut names = call.edge().metadata().all_topic_names(&call.context).await?;
+    names.retain(|name| is_visible(name.as_str()));
+    Ok(Arc::clone(&kept.insert((began, names.into())).1))
 }
 
-/// Matches whole names. The error is the message for INVALID_REGULAR_EXPRESSION.
-pub(crate) fn pattern(text: &str) -> Result<Regex, String> {
-    let compile = |text: &str| RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build();
-    // By itself first, because `a)|(b` is valid only within the parentheses.
-    let whole = compile(text).and_then(|_| compile(&format!("^(?:{text})$")));
-    whole.map_err(|error| format!("the regular expression \"{}\" is invalid: {error}", excerpt(text)))
+/// The items whose names match a pattern. An invalid pattern has the code `IllegalFilterExpression`.
+pub(crate) async fn matching<T: Clone + Send + Sync + 'static>(
+    call: &Call,
+    compile: impl FnOnce() -> Result<Pattern, InvalidPattern> + Send + 'static,
+    items: Arc<[T]>,
+    name_of: fn(&T) -> &str,
+) -> Result<Vec<T>, Refused> {
+    let deadline = call.context.deadline;
+    let late =
+        || Refused::new(Code::ProxyTimeout, "the regular expression was not matched in time; simplify it");
+    let matched = tokio::task::spawn_blocking(move || {
+        let pattern = compile()?;
+        let (mut matches, mut matched) = (pattern.matcher(), Vec::new());
+        for item in items.iter() {
+            if Instant::now() >= deadline {
+                return Err(late());
+            }
+            matched.extend(matches(name_of(item)).then(|| item.clone()));
+        }
+        Ok(matched)
+    });
+    matched.await.unwrap_or_else(|_| Err(late()))
 }
 
 pub(crate) fn is_visible(name: &str) -> bool {

@@ -32,10 +32,13 @@ pub(crate) async fn by_id(
 /// Gives a topic of an offset request its name if it has only an id. The name stays empty if no topic has that id.
 pub(crate) async fn fill_name(call: &Call, name: &mut String, id: [u8; 16]) -> Result<(), ErrorCode> {
     if id != NO_ID {
-        match by_id(call, id, ErrorCode::COORDINATOR_NOT_AVAILABLE).await {
-            Ok(topic) => *name = topic.name.to_string(),
-            Err(ErrorCode::UNKNOWN_TOPIC_ID) => {}
-            Err(code) => return Err(code),
+        match call.edge().metadata().cached_layout_by_id(&call.context, id).await {
+            Ok(topic) if names::is_visible(topic.name().as_str()) => *name = topic.name().to_string(),
+            Err(refused) if refused.code != Code::TopicNotFound => {
+                log_unexplained(call, &refused);
+                return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            }
+            _ => {}
         }
     }
     Ok(())

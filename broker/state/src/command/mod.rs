@@ -51,7 +51,7 @@ pub use crate::directory::commands::operations::{
 pub use crate::encoding::header::{CommandError, MessageRecordError, RequiredLevel};
 pub use crate::encoding::wire::MalformedField;
 pub use crate::kafka::commands::assignments::{
-    AssignmentBasis, Ownership, ReconcileMember, ReturnToClassic, TopicPartition, TopicSelection,
+    AssignmentBasis, Hidden, Ownership, ReconcileMember, ReturnToClassic, TopicPartition, TopicSelection,
 };
 pub use crate::kafka::commands::history::FollowHistory;
 pub use crate::kafka::commands::partition_groups::{

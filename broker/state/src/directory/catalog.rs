@@ -9,6 +9,7 @@
 //! one that was computed from the present version and that extends its list of partitions.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use ledgermq_common::LogIndex;
@@ -53,6 +54,13 @@ in_large_map! { CatalogTopic => Arc<CatalogTopic>, Directory.catalog.topics, |di
     directory.catalog.topics.insert(id, topic);
 } }
 alone! { LastCatalogId => u32, Directory.catalog.last_id }
+
+impl CatalogTopic {
+    /// Its creation is complete, and a broker group still has it.
+    pub fn exists(&self) -> bool {
+        self.entry.plan.is_none() && self.entry.parts.iter().any(|part| part.queues > 0)
+    }
+}
 
 impl Catalog {
     pub(crate) fn named(&self, name: &str) -> Option<(CatalogId, &Arc<CatalogTopic>)> {
@@ -197,6 +205,15 @@ impl<S: HasDirectory> State<S> {
             .take(max)
             .map(|(id, topic)| (*id, Arc::clone(topic)))
             .collect()
+    }
+
+    /// The first `max` names after `after` of the topics that exist.
+    pub fn catalog_names_after(&self, after: &str, max: usize) -> Vec<String> {
+        let applied = self.applied_state();
+        let catalog = &applied.directory().catalog;
+        let names = catalog.names.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+        let existing = names.filter(|(_, id)| catalog.get(**id).is_some_and(|topic| topic.exists()));
+        existing.take(max).map(|(name, _)| name.to_string()).collect()
     }
 
     /// The topics of the directory that were deleted in some of their broker groups, with the number of those groups.

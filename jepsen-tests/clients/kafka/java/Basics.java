@@ -3,15 +3,19 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeSet;
+import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.RecordsToDelete;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.serialization.StringDeserializer;
 
 /** Records, consumer groups and administration. */
 final class Basics {
@@ -91,6 +95,38 @@ final class Basics {
             consumer.assign(partitions);
             consumer.seek(partitions.get(0), 7);
             test.attempt("beyond-the-end", () -> Case.poll(consumer, 1));
+        }
+    }
+
+    /** Each letter is a record of one batch: valid, without a key, or with a timestamp that is too late. */
+    static void invalidRecords(Case test) throws Exception {
+        test.createTopic(1, Map.of("cleanup.policy", "compact", "message.timestamp.after.max.ms", "600000"));
+        for (String batch : List.of("vkv", "vtv", "kvk", "kvt")) {
+            List<Future<?>> results = new ArrayList<>();
+            try (var producer = test.producer("linger.ms", 60_000)) {
+                for (char kind : batch.toCharArray()) {
+                    long timestamp = System.currentTimeMillis() + (kind == 't' ? 3_600_000 : 0);
+                    String key = kind == 'k' ? null : "key";
+                    results.add(producer.send(new ProducerRecord<>(test.name, 0, timestamp, key, "v")));
+                }
+                producer.flush();
+            }
+            for (int at = 0; at < results.size(); at++) {
+                test.attempt(batch + "." + at, results.get(at)::get);
+            }
+        }
+    }
+
+    static void patterns(Case test) throws Exception {
+        test.createTopic(1, Map.of());
+        String quoted = "\\Q" + test.name.substring(0, test.name.length() - 2) + "\\E";
+        for (var end : Map.of("classes", "[\\w-.]\\p{L}", "possessive", ".++").entrySet()) {
+            try (var consumer = new KafkaConsumer<>(Case.settings("group.id", test.name + end.getKey(),
+                "group.protocol", "consumer"), new StringDeserializer(), new StringDeserializer())) {
+                consumer.subscribe(new SubscriptionPattern(quoted + end.getValue()));
+                test.attempt(end.getKey(),
+                    () -> Case.until(() -> consumer.poll(Case.POLL).isEmpty() && consumer.assignment().size() == 1));
+            }
         }
     }
 

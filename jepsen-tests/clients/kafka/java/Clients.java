@@ -11,6 +11,8 @@ final class Clients {
             Map.entry("append-time", Basics::appendTime),
             Map.entry("recreation", Basics::recreation),
             Map.entry("rejections", Basics::rejections),
+            Map.entry("invalid-records", Basics::invalidRecords),
+            Map.entry("patterns", Basics::patterns),
             Map.entry("group", Basics::group),
             Map.entry("admin", Basics::administration),
             Map.entry("isolation", Transactions::isolation),

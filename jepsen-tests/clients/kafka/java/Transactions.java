@@ -68,6 +68,7 @@ final class Transactions {
             producer.send(new ProducerRecord<>(test.name, 0, null, "abandoned")).get();
             test.settle("state", "CompleteAbort", () -> describe(test).state().toString());
             test.attempt("commit", producer::commitTransaction);
+            test.attempt("abort-after-commit", producer::abortTransaction);
         }
         test.see("ends", stableEnds(test, partitions));
         test.see("committed", Case.values(test.read(partitions, COMMITTED)));

@@ -10,6 +10,7 @@
 //! | not cached, or a replica disagrees | reads the entry, and asks the leaders for the settings ([`resolve`]) |
 //! | a leader does not respond | the cached entry, unless the topic is known to be a new one; otherwise a retryable error |
 
+mod layouts;
 pub(super) mod numbering;
 mod resolve;
 
@@ -26,6 +27,7 @@ use ledgermq_proto::admin::catalog_operation::Kind;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
+pub use self::layouts::{LayoutLookup, TopicLayout};
 pub use self::numbering::{deal, number_of, topic_id};
 use super::Metadata;
 use crate::request::topology::TopicKnowledge;
@@ -218,14 +220,18 @@ impl Metadata {
 
     /// Looks a topic up at the leaders, whatever is cached.
     pub async fn partitioned_topic_by_id(&self, context: &CallContext, id: [u8; 16]) -> Lookup {
-        let unknown = || Refused::new(Code::TopicNotFound, "no topic has this id");
+        let name = self.name_of_number(context, id).await?;
+        Some(self.current_partitioned_topic(context, &name).await?)
+            .filter(|topic| topic.id == id)
+            .ok_or_else(unknown_id)
+    }
+
+    /// The topic with the number in this id. Its salt may differ.
+    async fn name_of_number(&self, context: &CallContext, id: [u8; 16]) -> Result<TopicName, Refused> {
         let read = Kind::ReadNumber(numbering::number_of(id));
         let entry =
             self.catalog_call(&self.router.home_group(context).await?, context, read).await?.entries.pop();
-        let name = entry.and_then(|entry| TopicName::parse(&entry.name).ok()).ok_or_else(unknown)?;
-        Some(self.current_partitioned_topic(context, &name).await?)
-            .filter(|topic| topic.id == id)
-            .ok_or_else(unknown)
+        entry.and_then(|entry| TopicName::parse(&entry.name).ok()).ok_or_else(unknown_id)
     }
 
     /// Looks a topic up at the leaders, whatever is cached.
@@ -250,7 +256,7 @@ impl Metadata {
     }
 
     /// The first `max` topic names after `after`, of all broker groups, without those that a Deny rule hides.
-    pub async fn topic_names(
+    pub(super) async fn topic_names(
         &self,
         context: &CallContext,
         after: &str,
@@ -321,6 +327,10 @@ impl Metadata {
         let is_current = if differs { is_fallback && is_recent() } else { !is_unverified || is_recent() };
         if is_current { Known::Current(topic) } else { Known::Outdated(topic) }
     }
+}
+
+fn unknown_id() -> Refused {
+    Refused::new(Code::TopicNotFound, "no topic has this id")
 }
 
 fn is_not_found(lookup: &Lookup) -> bool {

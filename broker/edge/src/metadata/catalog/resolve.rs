@@ -190,6 +190,9 @@ impl Metadata {
                 Verdict::Remove => done.push((name.clone(), Err(topic_not_found(name.as_str())))),
                 Verdict::Keep | Verdict::Store(_) => {
                     let topic = entry.map(|entry| topic_of(name, entry, &cluster, &home, &reports));
+                    let has_settings =
+                        |topic: &PartitionedTopic| topic.parts.iter().any(|part| part.settings.is_some());
+                    let topic = topic.map(|topic| Some(topic).filter(has_settings));
                     let topic = topic.ok_or_else(|| topic_not_found(name.as_str()));
                     done.push((
                         name.clone(),
@@ -243,14 +246,23 @@ fn in_order<'a>(cluster: &ClusterView, reports: &'a Reports, name: &TopicName) -
         .collect()
 }
 
-/// `None` if no broker group of the topic has reported its settings.
+pub(super) fn topic_without_settings(
+    name: &TopicName,
+    entry: &CatalogEntry,
+    cluster: &ClusterView,
+    home: &GroupName,
+) -> PartitionedTopic {
+    topic_of(name, entry, cluster, home, &Reports::new())
+}
+
+/// It has the default settings if no broker group of the topic has reported any.
 fn topic_of(
     name: &TopicName,
     entry: &CatalogEntry,
     cluster: &ClusterView,
     home: &GroupName,
     reports: &Reports,
-) -> Option<PartitionedTopic> {
+) -> PartitionedTopic {
     let parts = entry.parts.iter().map(|part| {
         let group = cluster.group_by_id(GroupId(part.group)).map(|group| &group.name);
         let settings = match group.map(|group| report(reports, group, name)) {
@@ -273,7 +285,10 @@ fn topic_of(
         Some((*part, QueueId(*queue - 1)))
     });
     let partitions = partitions.collect();
-    let (message_type, config) = parts.iter().find_map(|part| part.settings.clone())?;
+    let (message_type, config) = parts
+        .iter()
+        .find_map(|part| part.settings.clone())
+        .unwrap_or((MessageType::Normal, TopicConfig::default()));
     let (id, number) = (numbering::id_of(entry), entry.number);
-    Some(PartitionedTopic { name: name.clone(), id, number, message_type, config, parts, partitions })
+    PartitionedTopic { name: name.clone(), id, number, message_type, config, parts, partitions }
 }

@@ -78,6 +78,13 @@ impl Listing {
         self.page.entries.iter().find(|entry| entry.name == topic)
     }
 
+    /// The entries of the topics that exist, if the directory has all their parts.
+    pub(super) fn settled_entries(&self) -> impl Iterator<Item = &CatalogEntry> {
+        self.page.entries.iter().filter(|entry| {
+            self.is_complete && entry.plan.is_none() && entry.parts.iter().any(|part| part.queues > 0)
+        })
+    }
+
     /// Whether only operations write the entry of this topic.
     pub(super) fn maintains(&self, topic: &str) -> bool {
         let has_all = self.groups.imported != 0 || (self.page.is_in_use && self.cluster.groups.len() == 1);
@@ -135,6 +142,35 @@ impl Metadata {
     /// The broker groups, and the oldest open operations.
     pub async fn directory(&self, context: &CallContext) -> Result<DirectoryPage, Refused> {
         Ok(self.listing(context, Vec::new()).await?.page)
+    }
+
+    /// The sorted names of all topics, whoever asks; those of retry and dead-letter topics may be missing. It needs
+    /// only the home group, unless the directory is incomplete or an older release leads that group.
+    pub fn all_topic_names<'a>(
+        &'a self,
+        context: &'a CallContext,
+    ) -> BoxFuture<'a, Result<Vec<TopicName>, Refused>> {
+        Box::pin(async move {
+            let (context, mut names, mut after) = (&context.by_this_node(), BTreeSet::new(), String::new());
+            let groups = loop {
+                let listing = self.directory_call(context, Kind::ReadNames(after)).await?;
+                if !listing.is_complete {
+                    names.clear();
+                    break Vec::from_iter(listing.cluster.groups.keys().cloned());
+                }
+                names.extend(listing.page.topics.iter().filter_map(|name| TopicName::parse(name).ok()));
+                match listing.page.topics.last() {
+                    Some(last) => after = last.clone(),
+                    // It may have a built-in topic that is not imported yet.
+                    None => break vec![self.router.home_group(context).await?],
+                }
+            };
+            let lists = groups.iter().map(|group| self.list_topics(context, group, "", usize::MAX));
+            names.extend(
+                try_join_all(Vec::from_iter(lists)).await?.into_iter().flatten().map(|topic| topic.name),
+            );
+            Ok(Vec::from_iter(names))
+        })
     }
 
     /// The history of each broker group to which the offsets that `group` stores belong (ADR 0082). Empty at a

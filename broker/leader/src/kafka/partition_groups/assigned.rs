@@ -4,12 +4,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ledgermq_common::features;
 use ledgermq_edge::kafka::consumer_protocol::{PROTOCOL_TYPE, read_subscription};
 use ledgermq_edge::kafka::partition_groups::{
     AWAY_EPOCH, BROKER_ASSIGNOR_PREFIX, JOIN_EPOCH, LEAVE_EPOCH, Response,
 };
+use ledgermq_edge::kafka::permissions::sees_topic;
+use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::request::{CallContext, Refused};
 use ledgermq_proto::admin::partition_group_operation::{ConsumerHeartbeat, Names};
 use ledgermq_proto::admin::partition_group_result::{AssignedGroup, AssignedMember};
@@ -20,13 +23,16 @@ use ledgermq_state::{
 
 use super::assignors::Target;
 use super::convert::{self, read_member, read_request_id, read_text, write_shares};
-use super::reconciliation::{Catalog as _, Draft};
-use super::{propose_and_wake, refusal, timers};
+use super::reconciliation::Draft;
+use super::subscriptions::{Catalog as _, Scope};
+use super::{propose_and_wake, refusal, stripe_of, timers};
 use crate::kafka::Kafka;
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::levels::require_level;
+
+const LOG_TARGET: &str = log_target!("kafka::partition_groups::assigned");
 
 /// Kafka's default of `group.consumer.session.timeout.ms`.
 const SESSION_TIMEOUT_MS: u32 = 45_000;
@@ -38,21 +44,59 @@ const SETTLING_MEMBERS_MAX: usize = 128;
 /// The command of a step, if it needs one, and its result.
 type Step<T> = Result<(Option<Typed<GroupOutcome>>, T), GroupRefusal>;
 
-/// Computes a step and proposes it. The steps of a group take turns, so that they do not invalidate each other.
+/// Computes a step and proposes it. `pattern` is the one that the request brings.
+///
+/// A group that outgrows a limit continues with the partitions that it has, so that a new topic ends no member.
 async fn run<T>(
     kafka: &Kafka,
     group: &str,
+    pattern: Option<&str>,
     compute: impl Fn(Draft) -> Step<T>,
 ) -> Result<Result<T, GroupRefusal>, Ended> {
     barrier(&kafka.kernel).await?;
-    let (turns, mut turn) = (kafka.partition_groups.turns(group), None);
+    match take_step(kafka, group, pattern, false, &compute).await? {
+        Err(GroupRefusal::Full) => {}
+        outcome => return Ok(outcome),
+    }
+    let outcome = take_step(kafka, group, pattern, true, &compute).await?;
+    let (logged, minute) =
+        (&kafka.partition_groups.limit_logged[stripe_of(group)], kafka.kernel.now().get() / 60_000);
+    if outcome.is_ok() && logged.swap(minute, Ordering::Relaxed) != minute {
+        tracing::warn!(
+            target: LOG_TARGET, consumer_group = group,
+            "a Kafka consumer group has reached a limit on partitions or subscriptions, and does not read its newest \
+             topics or partitions; divide the group, or narrow its patterns"
+        );
+    }
+    Ok(outcome)
+}
+
+/// The steps of a group take turns, so that they do not invalidate each other.
+async fn take_step<T>(
+    kafka: &Kafka,
+    group: &str,
+    pattern: Option<&str>,
+    is_frozen: bool,
+    compute: &impl Fn(Draft) -> Step<T>,
+) -> Result<Result<T, GroupRefusal>, Ended> {
+    let (state, turns, mut turn) = (&kafka.kernel.state, kafka.partition_groups.turns(group), None);
     for _ in 0..ATTEMPTS_MAX {
-        let (command, result) = match Draft::of(
-            kafka.kernel.state.partition_group(group),
-            &kafka.kernel.state,
-        )
-        .and_then(&compute)
-        {
+        let mut draft = match Draft::of(state.partition_group(group), state) {
+            Ok(draft) => draft,
+            Err(refused) => return Ok(Err(refused)),
+        };
+        let mut matches = None;
+        if state.feature_level() >= features::SHARED_MATCHES {
+            let mut patterns = BTreeSet::from_iter(pattern);
+            patterns.extend(draft.ownership.iter().map(|own| own.selection.pattern.as_str()));
+            patterns.remove("");
+            matches = kafka.partition_groups.patterns.resolve(&kafka.kernel, patterns).await?;
+            if matches.is_none() {
+                break;
+            }
+        }
+        draft.scope = Scope::new(matches, is_frozen);
+        let (command, result) = match compute(draft) {
             Ok((Some(command), result)) => (command, result),
             other => return Ok(other.map(|(_, result)| result)),
         };
@@ -71,6 +115,7 @@ async fn run<T>(
 
 pub(super) async fn heartbeat(
     kafka: &Kafka,
+    guard: &Guard,
     context: &CallContext,
     group: &str,
     beat: &ConsumerHeartbeat,
@@ -94,7 +139,11 @@ pub(super) async fn heartbeat(
     });
     // It follows a heartbeat whose result the client has not seen, so it takes no step.
     let is_rematch = beat.matched.is_some() && beat.pattern.is_none();
-    let stepped = run(kafka, group, |mut draft| {
+    let sees = |topic| {
+        let topic = kafka.kernel.state.catalog_topic_by_id(topic).filter(|topic| topic.exists());
+        topic.is_some_and(|topic| sees_topic(guard, context, &topic.entry.name))
+    };
+    let stepped = run(kafka, group, beat.pattern.as_deref(), |mut draft| {
         let place = place_of(&draft, &member, epoch)?;
         let before = place.map(|at| draft.members[at].profile.clone()).unwrap_or_default();
         let mut command = None;
@@ -110,7 +159,11 @@ pub(super) async fn heartbeat(
                     ..convert::profile_of(context, &member)
                 };
                 let at = draft.seat(place, profile);
-                draft.change(at, |own| update(own, beat, epoch));
+                let takes_matches = draft.scope.matches.is_none() && !draft.scope.is_frozen;
+                draft.change(at, |own| update(own, beat, epoch, takes_matches));
+                if let Err(invalid) = draft.match_pattern(at, &kafka.kernel.state, sees) {
+                    return Ok((None, Err(invalid)));
+                }
                 draft.retarget(at, &kafka.kernel.state)?;
                 if epoch != AWAY_EPOCH && !is_rematch {
                     draft.reconcile(at, epoch.cast_unsigned(), owned.as_ref(), &kafka.kernel.state);
@@ -119,23 +172,32 @@ pub(super) async fn heartbeat(
                 at
             }
         };
-        Ok((command, (Arc::clone(&draft.ownership[at]), draft.members.len())))
-    });
-    let stepped = stepped.await?.map_err(|refused| {
-        match epoch == JOIN_EPOCH || kafka.kernel.state.assigns_partitions(group) {
-            true => refused,
-            // It was removed, and the group has returned to the classic protocol.
-            false => GroupRefusal::UnknownMember,
+        let own = &draft.ownership[at];
+        let is_waiting = (is_rematch && !draft.scope.is_frozen)
+            || (own.revoking.is_empty() && own.assigned.len() < own.target.len());
+        let mut progress = AssignedMember {
+            is_settling: is_waiting && draft.members.len() <= SETTLING_MEMBERS_MAX,
+            ..write_progress(&kafka.kernel.state, own)
+        };
+        // With a pattern in the response, the member's node matches it.
+        if draft.scope.matches.is_none() {
+            progress.pattern.clone_from(&own.selection.pattern);
+            progress.matched = own.selection.matched.iter().cloned().collect();
         }
+        Ok((command, Ok(progress)))
     });
-    Ok(stepped.map_or_else(refusal, |(own, members)| {
+    let stepped = stepped.await?;
+    if matches!(stepped, Ok(_) | Err(GroupRefusal::Rebalancing)) {
         timers::record_heartbeat(kafka, group, &member.id);
-        let is_waiting = is_rematch || (own.revoking.is_empty() && own.assigned.len() < own.target.len());
-        Response::AssignedMember(AssignedMember {
-            is_settling: is_waiting && members <= SETTLING_MEMBERS_MAX,
-            ..write_progress(&kafka.kernel.state, &own)
-        })
-    }))
+    }
+    Ok(match stepped {
+        Ok(progress) => Response::AssignedMember(progress.map_err(Refused::from)?),
+        Err(refused) if epoch == JOIN_EPOCH || kafka.kernel.state.assigns_partitions(group) => {
+            refusal(refused)
+        }
+        // It was removed, and the group has returned to the classic protocol.
+        Err(_) => refusal(GroupRefusal::UnknownMember),
+    })
 }
 
 fn check_texts(beat: &ConsumerHeartbeat) -> Result<(), Refused> {
@@ -171,7 +233,7 @@ fn place_of(draft: &Draft, member: &MemberRef, epoch: i32) -> Result<Option<usiz
     }
 }
 
-fn update(own: &mut Ownership, beat: &ConsumerHeartbeat, epoch: i32) {
+fn update(own: &mut Ownership, beat: &ConsumerHeartbeat, epoch: i32, takes_matches: bool) {
     (own.is_classic, own.is_away) = (false, epoch == AWAY_EPOCH);
     if own.is_away {
         own.revoking.clear();
@@ -182,10 +244,16 @@ fn update(own: &mut Ownership, beat: &ConsumerHeartbeat, epoch: i32) {
         given.as_ref().map_or_else(|| before.clone(), |given| given.names.iter().cloned().collect())
     };
     let text = |given: &Option<String>, before: &String| given.as_ref().unwrap_or(before).clone();
+    let pattern = text(&beat.pattern, &before.pattern);
+    let matched = match beat.matched.as_ref().filter(|_| takes_matches) {
+        Some(given) => given.names.iter().cloned().collect(),
+        None if pattern == own.selection.pattern => own.selection.matched.clone(),
+        None => BTreeSet::new(),
+    };
     own.selection = Arc::new(TopicSelection {
         topics: names(&beat.topics, &before.topics),
-        pattern: text(&beat.pattern, &before.pattern),
-        matched: names(&beat.matched, &before.matched),
+        pattern,
+        matched,
         assignor: text(&beat.assignor, &before.assignor),
         rack: text(&beat.rack, &before.rack),
     });
@@ -204,7 +272,7 @@ pub(super) async fn classic_join(
     let selection = Arc::new(TopicSelection { topics: topics.into_iter().collect(), ..Default::default() });
     let member =
         MemberRef { id: profile.id.clone(), instance_id: profile.instance_id.clone(), generation: None };
-    run(kafka, group, |mut draft| {
+    run(kafka, group, None, |mut draft| {
         if !kafka.kernel.state.assigns_partitions(group) {
             return Err(GroupRefusal::Rebalancing);
         }
@@ -247,7 +315,7 @@ pub(super) async fn classic_heartbeat(
     group: &str,
     member: &MemberRef,
 ) -> Result<Result<(), GroupRefusal>, Ended> {
-    let stepped = run(kafka, group, |mut draft| {
+    let stepped = run(kafka, group, None, |mut draft| {
         if !kafka.kernel.state.assigns_partitions(group) {
             return Ok((None, kafka.kernel.state.check_heartbeat(group, member)));
         }
@@ -278,6 +346,7 @@ pub(super) fn describe(kernel: &Kernel, group: &str) -> Response {
         rack: own.selection.rack.clone(),
         is_classic: own.is_classic,
         topics: own.selection.topics.iter().cloned().collect(),
+        pattern: own.selection.pattern.clone(),
         target: write_shares(&kernel.state, own.target.iter()),
         ..write_progress(&kernel.state, own)
     });
@@ -293,9 +362,24 @@ pub(super) fn describe(kernel: &Kernel, group: &str) -> Response {
 fn write_progress(state: &BrokerState, own: &Ownership) -> AssignedMember {
     AssignedMember {
         epoch: if own.is_away { AWAY_EPOCH } else { own.epoch.cast_signed() },
-        pattern: own.selection.pattern.clone(),
-        matched: own.selection.matched.iter().cloned().collect(),
         assigned: write_shares(state, own.assigned.keys()),
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_list_of_topics_a_member_keeps_its_matches_only_for_the_same_pattern() {
+        let mut own = Ownership::default();
+        let mut beat = |pattern: &str, matched: Option<&str>| {
+            let matched = matched.map(|name| Names { names: vec![name.to_owned()] });
+            let beat = ConsumerHeartbeat { pattern: Some(pattern.to_owned()), matched, ..Default::default() };
+            update(&mut own, &beat, 1, true);
+            own.selection.names().count()
+        };
+        assert_eq!([beat("a.*", Some("ab")), beat("a.*", None), beat("b.*", None)], [1, 1, 0]);
     }
 }

@@ -4,85 +4,103 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledgermq_state::{CatalogId, TopicPartition};
 
-/// Members with different subscriptions may stay unbalanced after this many passes over the topics.
+/// Members with different subscriptions may stay unbalanced after this many passes over the pools.
 const PASSES_MAX: usize = 16;
 
 pub(super) type Target = BTreeSet<TopicPartition>;
 
-pub(super) type Topics = BTreeMap<CatalogId, SubscribedTopic>;
-
-#[derive(Debug, Default)]
-pub(super) struct SubscribedTopic {
-    pub partitions: u32,
+/// Topics with the same subscribers. The work of an assignor does not grow with the product of both.
+#[derive(Debug)]
+pub(super) struct Pool {
+    /// The partition count of each.
+    pub topics: BTreeMap<CatalogId, u32>,
     /// Positions in the list of members.
-    pub subscribers: Vec<usize>,
+    pub subscribers: BTreeSet<usize>,
 }
+
+/// The partitions that each member has in one pool. It gives up the last one first.
+type Holdings = BTreeMap<usize, Vec<TopicPartition>>;
 
 /// Gives consecutive partitions of each topic to its subscribers in the order of `names`. Topics with the same
 /// subscribers and partition count are divided alike, which joins rely on.
-pub(super) fn range(topics: &Topics, names: &[&str]) -> Vec<Target> {
+pub(super) fn range(pools: &[Pool], names: &[&str]) -> Vec<Target> {
     let mut targets = vec![Target::new(); names.len()];
-    for (&topic, of) in topics {
-        let (mut subscribers, mut partitions) = (of.subscribers.clone(), 0..of.partitions);
+    for pool in pools {
+        let mut subscribers = Vec::from_iter(pool.subscribers.iter().copied());
         subscribers.sort_by_key(|member| names[*member]);
-        for (at, member) in subscribers.iter().enumerate() {
-            let count = partitions.len().div_ceil(subscribers.len() - at);
-            targets[*member].extend(partitions.by_ref().take(count).map(|partition| (topic, partition)));
+        for (&topic, &count) in &pool.topics {
+            let mut partitions = 0..count;
+            for (at, member) in subscribers.iter().enumerate().take(count as usize) {
+                let share = partitions.len().div_ceil(subscribers.len() - at);
+                targets[*member].extend(partitions.by_ref().take(share).map(|partition| (topic, partition)));
+            }
         }
     }
     targets
 }
 
 /// Balances the number of partitions over all topics, and moves a partition only for that.
-pub(super) fn uniform(topics: &Topics, before: &[&Target]) -> Vec<Target> {
-    let mut targets = vec![Target::new(); before.len()];
-    let mut unowned = Vec::new();
-    for (&topic, of) in topics {
-        let mut free = BTreeSet::from_iter(0..of.partitions);
-        for &member in &of.subscribers {
-            let previous = before[member].range((topic, 0)..=(topic, u32::MAX));
-            targets[member].extend(previous.filter(|(_, partition)| free.remove(partition)));
+pub(super) fn uniform(pools: &[Pool], before: &[&Target]) -> Vec<Target> {
+    let owned = before.iter().enumerate().flat_map(|(member, of)| of.iter().map(move |of| (*of, member)));
+    let (owners, mut loads) = (BTreeMap::from_iter(owned), vec![0; before.len()]);
+    let mut states = Vec::new();
+    for pool in pools {
+        let (mut held, mut free) = (Holdings::new(), Vec::new());
+        for partition in pool.topics.iter().flat_map(|(&topic, &count)| (0..count).map(move |at| (topic, at)))
+        {
+            match owners.get(&partition).filter(|owner| pool.subscribers.contains(*owner)) {
+                Some(&owner) => {
+                    held.entry(owner).or_default().push(partition);
+                    loads[owner] += 1;
+                }
+                None => free.push(partition),
+            }
         }
-        unowned.push((topic, of, free));
+        states.push((pool, held, free));
     }
-    // The topics with the least choice come first.
-    unowned.sort_by_key(|(_, of, _)| of.subscribers.len());
-    for (topic, of, free) in unowned {
-        let mut by_load = by_load(&targets, of.subscribers.iter());
-        for partition in free {
+    // The pools with the least choice come first.
+    states.sort_by_key(|(pool, ..)| (pool.subscribers.len(), pool.topics.keys().next().copied()));
+    for (pool, held, free) in &mut states {
+        let mut by_load = by_load(&loads, pool);
+        for partition in free.drain(..) {
             let Some((load, least)) = by_load.pop_first() else { break };
-            targets[least].insert((topic, partition));
+            held.entry(least).or_default().push(partition);
+            loads[least] += 1;
             by_load.insert((load + 1, least));
         }
     }
     // At first, members give only what exceeds an even share, so that none has to take partitions back.
-    let (total, members) = (targets.iter().map(Target::len).sum::<usize>(), targets.len().max(1));
+    let (total, members) = (loads.iter().sum::<usize>(), loads.len().max(1));
     let shares = [total.div_ceil(members), total / members];
     for share in shares.into_iter().chain([0; PASSES_MAX]) {
-        let moved: usize = topics.iter().map(|(topic, of)| balance(&mut targets, *topic, of, share)).sum();
+        let moved: usize =
+            states.iter_mut().map(|(pool, held, _)| balance(&mut loads, pool, held, share)).sum();
         if moved == 0 && share == 0 {
             break;
         }
     }
+    let mut targets = vec![Target::new(); before.len()];
+    for (member, partitions) in states.into_iter().flat_map(|(_, held, _)| held) {
+        targets[member].extend(partitions);
+    }
     targets
 }
 
-fn by_load<'m>(targets: &[Target], members: impl Iterator<Item = &'m usize>) -> BTreeSet<(usize, usize)> {
-    members.map(|member| (targets[*member].len(), *member)).collect()
+fn by_load(loads: &[usize], pool: &Pool) -> BTreeSet<(usize, usize)> {
+    pool.subscribers.iter().map(|member| (loads[*member], *member)).collect()
 }
 
-/// Moves partitions of one topic from its busiest owner to its least busy subscriber, while that owner has more
+/// Moves partitions of one pool from its busiest owner to its least busy subscriber, while that owner has more
 /// than `share`. Returns their number.
-fn balance(targets: &mut [Target], topic: CatalogId, of: &SubscribedTopic, share: usize) -> usize {
-    let last_of = |target: &Target| target.range((topic, 0)..=(topic, u32::MAX)).next_back().copied();
-    let mut takers = by_load(targets, of.subscribers.iter());
+fn balance(loads: &mut [usize], pool: &Pool, held: &mut Holdings, share: usize) -> usize {
+    let mut takers = by_load(loads, pool);
     let (mut givers, mut moved) = (takers.clone(), 0);
     while let (Some((most, giver)), Some(&(least, taker))) = (givers.pop_last(), takers.first())
         && most > share.max(least + 1)
     {
-        let Some(partition) = last_of(&targets[giver]) else { continue };
-        targets[giver].remove(&partition);
-        targets[taker].insert(partition);
+        let Some(partition) = held.get_mut(&giver).and_then(Vec::pop) else { continue };
+        held.entry(taker).or_default().push(partition);
+        (loads[giver], loads[taker]) = (most - 1, least + 1);
         takers.remove(&(most, giver));
         takers.remove(&(least, taker));
         takers.extend([(most - 1, giver), (least + 1, taker)]);
@@ -96,12 +114,9 @@ fn balance(targets: &mut [Target], topic: CatalogId, of: &SubscribedTopic, share
 mod tests {
     use super::*;
 
-    fn topics(partitions: &[u32], members: usize) -> Topics {
-        let topic = |partitions: &u32| SubscribedTopic {
-            partitions: *partitions,
-            subscribers: (0..members).collect(),
-        };
-        (1..).map(CatalogId).zip(partitions.iter().map(topic)).collect()
+    fn topics(partitions: &[u32], members: usize) -> Vec<Pool> {
+        let topics = (1..).map(CatalogId).zip(partitions.iter().copied()).collect();
+        vec![Pool { topics, subscribers: (0..members).collect() }]
     }
 
     #[test]

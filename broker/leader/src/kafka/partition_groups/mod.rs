@@ -5,6 +5,7 @@
 //! | [`members`] | joins, assignments, heartbeats, and the waits of a rebalance |
 //! | [`assigned`] | the requests of groups whose partitions the broker assigns |
 //! | [`reconciliation`], [`assignors`] | the steps of their members, and their targets |
+//! | [`subscriptions`], [`patterns`] | the topics of each member, and the matches of regular expressions |
 //! | [`timers`] | sessions, rebalance timeouts and the retention of offsets |
 //! | [`lag`] | what monitoring needs to compare committed offsets with the queues of all broker groups |
 //! | [`convert`] | between the messages and the types of the state |
@@ -18,14 +19,19 @@ pub(super) mod convert;
 pub(crate) mod lag;
 pub(crate) mod losses;
 mod members;
+mod patterns;
 mod reconciliation;
+mod subscriptions;
 pub(crate) mod timers;
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::atomic::AtomicU64;
 
 use ledgermq_common::{ConsumerGroupName, LogIndex, features};
 use ledgermq_edge::kafka::consumer_protocol::write_subscription;
 use ledgermq_edge::kafka::partition_groups::{Request, Response};
+use ledgermq_edge::policy::users::Guard;
 use ledgermq_edge::request::{CallContext, Code, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::partition_group_operation::{Commit, Describe, FetchOffsets};
@@ -55,6 +61,9 @@ pub(super) struct PartitionGroups {
     timers: Mutex<timers::Timers>,
     lags: Mutex<lag::Sampled>,
     losses: Mutex<losses::Losses>,
+    patterns: patterns::Patterns,
+    /// For each stripe of groups, the minute in which a group at its limit was last logged.
+    limit_logged: [AtomicU64; SIGNALS],
 }
 
 impl PartitionGroups {
@@ -75,6 +84,7 @@ fn stripe_of(group: &str) -> usize {
 
 pub(crate) async fn execute(
     kafka: &Kafka,
+    guard: &Guard,
     context: &CallContext,
     operation: &wire::PartitionGroupOperation,
 ) -> Result<wire::PartitionGroupResult, Ended> {
@@ -91,7 +101,7 @@ pub(crate) async fn execute(
         Request::Sync(sync) => members::sync(kafka, group, sync).await?,
         Request::AwaitAssignment(member) => members::await_assignment(kafka, context, group, member).await?,
         Request::Heartbeat(member) => members::heartbeat(kafka, group, member).await?,
-        Request::ConsumerHeartbeat(beat) => assigned::heartbeat(kafka, context, group, beat).await?,
+        Request::ConsumerHeartbeat(beat) => assigned::heartbeat(kafka, guard, context, group, beat).await?,
         Request::DescribeAssignments(_) => assigned::describe(&kafka.kernel, group),
         Request::Leave(leave) => members::leave(kafka, group, leave).await?,
         Request::Commit(of) | Request::Reset(of) => commit(kafka, group, of).await?,
@@ -200,7 +210,10 @@ fn describe(kernel: &Kernel, name: &str, describe: Describe) -> Response {
             view.members.iter().map(|member| convert::write_member(member, &view.header)).collect();
         for (member, own) in group.members.iter_mut().zip(view.assignment.iter().flat_map(|of| &of.ownership))
         {
-            member.subscription = write_subscription(&Vec::from_iter(own.selection.names()));
+            // The targets of all members have every topic that a pattern selects.
+            let shares = convert::write_shares(&kernel.state, own.target.iter());
+            let topics = BTreeSet::from_iter(own.selection.names().chain(shares.iter().map(|of| &of.name)));
+            member.subscription = write_subscription(&Vec::from_iter(topics));
             member.assignment = convert::write_classic_assignment(&kernel.state, own);
         }
     }

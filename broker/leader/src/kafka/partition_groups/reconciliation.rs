@@ -13,39 +13,15 @@ use std::sync::Arc;
 
 use ledgermq_edge::kafka::consumer_protocol::{PROTOCOL_TYPE, plain_assignment, read_subscription};
 use ledgermq_edge::kafka::partition_groups::{ASSIGNORS, BROKER_ASSIGNOR_PREFIX};
-use ledgermq_proto::admin::partition_group_member::TopicPartitions;
+use ledgermq_edge::kafka::pattern::InvalidPattern;
 use ledgermq_state::{
-    AssignmentBasis, BrokerState, CatalogId, GROUP_METADATA_BYTES_MAX, GroupHeader, GroupMember,
-    GroupOutcome, GroupPhase, GroupRefusal, MemberProfile, MemberRef, Ownership, PartitionGroupView,
-    ReconcileMember, ReturnToClassic, TopicPartition, TopicSelection, Typed,
+    AssignmentBasis, CatalogId, GROUP_METADATA_BYTES_MAX, GroupHeader, GroupMember, GroupOutcome, GroupPhase,
+    GroupRefusal, Hidden, MemberProfile, MemberRef, Ownership, PartitionGroupView, ReconcileMember,
+    ReturnToClassic, TopicPartition, TopicSelection, Typed,
 };
 
-use super::assignors::{self, Target, Topics};
-
-/// In the subscribed topics of one group. With the subscriptions, a step then fits in one log entry.
-const PARTITIONS_MAX: u64 = 200_000;
-
-pub(super) trait Catalog {
-    /// The id and the partition count.
-    fn named(&self, name: &str) -> Option<(CatalogId, u32)>;
-    fn has(&self, topic: CatalogId) -> bool;
-
-    fn resolve(&self, topics: &[TopicPartitions]) -> BTreeSet<TopicPartition> {
-        let known = topics.iter().filter_map(|of| Some((self.named(&of.topic)?.0, &of.partitions)));
-        known.flat_map(|(topic, partitions)| partitions.iter().map(move |index| (topic, *index))).collect()
-    }
-}
-
-impl Catalog for Arc<BrokerState> {
-    fn named(&self, name: &str) -> Option<(CatalogId, u32)> {
-        let (id, topic) = self.catalog_topic(name).filter(|(_, topic)| topic.entry.plan.is_none())?;
-        Some((id, topic.entry.partitions.len() as u32))
-    }
-
-    fn has(&self, topic: CatalogId) -> bool {
-        self.catalog_topic_by_id(topic).is_some()
-    }
-}
+use super::assignors::{self, Target};
+use super::subscriptions::{Catalog, Scope};
 
 /// A group as it will be after the step of one member. Members are named by their positions.
 #[derive(Debug, Clone, Default)]
@@ -60,6 +36,9 @@ pub(super) struct Draft {
     replaces: Option<String>,
     /// The members or their subscriptions have changed since the targets were computed.
     is_outdated: bool,
+    /// The stepping member is new, or asks for other topics.
+    is_resubscribed: bool,
+    pub scope: Scope,
 }
 
 impl Draft {
@@ -108,7 +87,7 @@ impl Draft {
         if place.is_none() {
             self.members.push(Arc::default());
             self.ownership.push(Arc::default());
-            self.is_outdated = true;
+            (self.is_outdated, self.is_resubscribed) = (true, true);
         }
         let before = &self.members[at].profile;
         // The id of a request is no reason for a log entry.
@@ -124,43 +103,64 @@ impl Draft {
         let mut ownership = Ownership::clone(&self.ownership[at]);
         change(&mut ownership);
         if ownership != *self.ownership[at] {
-            self.is_outdated |= ownership.selection != self.ownership[at].selection;
+            let (new, old) = (&ownership.selection, &self.ownership[at].selection);
+            self.is_outdated |= new != old;
+            self.is_resubscribed |= (&new.topics, &new.pattern) != (&old.topics, &old.pattern);
             self.ownership[at] = Arc::new(ownership);
             self.changed.insert(at);
         }
     }
 
+    /// Finds the topics of this member's pattern among those that it `sees`. It must precede [`Self::retarget`].
+    pub fn match_pattern(
+        &mut self,
+        at: usize,
+        catalog: &impl Catalog,
+        sees: impl Fn(CatalogId) -> bool,
+    ) -> Result<(), InvalidPattern> {
+        if self.scope.matches.is_none() {
+            return Ok(());
+        }
+        let before = Arc::clone(&self.ownership[at].selection);
+        let hidden = self.scope.restrict(&before.pattern, &self.basis.topics, catalog, sees)?;
+        let is_restricted = !hidden.is_empty();
+        let mut selection = before.with_hidden(&Hidden::Topics(hidden));
+        // The other half is for members that join.
+        if is_restricted
+            && selection != *before
+            && self.subscription_bytes() - before.bytes() + selection.bytes() > GROUP_METADATA_BYTES_MAX / 2
+        {
+            selection = before.with_hidden(&Hidden::AllNew);
+        }
+        self.change(at, |own| own.selection = Arc::new(selection));
+        Ok(())
+    }
+
+    fn subscription_bytes(&self) -> usize {
+        self.ownership.iter().map(|own| own.selection.bytes()).sum()
+    }
+
     /// Computes new targets if the members, or the topics of this member, have changed.
     pub fn retarget(&mut self, at: usize, catalog: &impl Catalog) -> Result<(), GroupRefusal> {
         let own = &self.ownership[at];
-        let own_topics = BTreeMap::from_iter(own.selection.names().filter_map(|name| catalog.named(name)));
+        let own_topics = self.scope.own_topics(&own.selection, &self.basis.topics, catalog);
         let is_current = own_topics.iter().all(|(topic, count)| self.basis.topics.get(topic) == Some(count))
             && own.target.iter().all(|(topic, _)| own_topics.contains_key(topic));
         if is_current && !self.is_outdated {
             return Ok(());
         }
-        let (mut topics, mut resolved) = (Topics::new(), BTreeMap::new());
-        for (member, own) in self.ownership.iter().enumerate() {
-            for name in own.selection.names() {
-                if let Some((id, partitions)) = *resolved.entry(name).or_insert_with(|| catalog.named(name)) {
-                    let topic = topics.entry(id).or_default();
-                    topic.partitions = partitions;
-                    topic.subscribers.push(member);
-                }
-            }
-        }
-        if topics.values().map(|of| u64::from(of.partitions)).sum::<u64>() > PARTITIONS_MAX
-            || self.ownership.iter().map(|own| own.selection.bytes()).sum::<usize>()
-                > GROUP_METADATA_BYTES_MAX
+        if (self.scope.is_frozen && self.is_resubscribed)
+            || self.subscription_bytes() > GROUP_METADATA_BYTES_MAX
         {
             return Err(GroupRefusal::Full);
         }
+        let pools = self.scope.pools(&self.ownership, at, &self.basis.topics, catalog)?;
         let targets = if self.assignor() == ASSIGNORS[0] {
-            assignors::uniform(&topics, &Vec::from_iter(self.ownership.iter().map(|own| &own.target)))
+            assignors::uniform(&pools, &Vec::from_iter(self.ownership.iter().map(|own| &own.target)))
         } else {
             let profiles = self.members.iter().map(|member| &member.profile);
             let names = profiles.map(|profile| profile.instance_id.as_deref().unwrap_or(&profile.id));
-            assignors::range(&topics, &Vec::from_iter(names))
+            assignors::range(&pools, &Vec::from_iter(names))
         };
         for (member, target) in targets.into_iter().enumerate() {
             self.change(member, |own| own.target = target);
@@ -168,7 +168,7 @@ impl Draft {
         let is_announced = self.basis.epoch > 0 && self.basis.epoch != self.header.generation;
         self.basis = AssignmentBasis {
             epoch: if is_announced { self.header.generation } else { self.header.next_generation() },
-            topics: topics.iter().map(|(id, of)| (*id, of.partitions)).collect(),
+            topics: pools.into_iter().flat_map(|pool| pool.topics).collect(),
         };
         self.is_outdated = false;
         self.changed.insert(at);
@@ -288,8 +288,8 @@ mod tests {
             self.get(name).copied()
         }
 
-        fn has(&self, topic: CatalogId) -> bool {
-            self.values().any(|(id, _)| *id == topic)
+        fn partitions(&self, topic: CatalogId) -> Option<u32> {
+            self.values().find(|(id, _)| *id == topic).map(|(_, count)| *count)
         }
     }
 
@@ -369,5 +369,79 @@ mod tests {
                 "seed {seed}"
             );
         }
+    }
+
+    /// The step of a member whose pattern matches every topic. Returns the topics of its assignment.
+    fn pattern_step(
+        world: &mut World,
+        at: usize,
+        visible: &[u32],
+        is_frozen: bool,
+    ) -> Result<Vec<u32>, GroupRefusal> {
+        let all = BTreeSet::from_iter(world.catalog.values().map(|(id, _)| *id));
+        let mut draft = world.draft.clone();
+        draft.scope = Scope::new(Some([(".*".to_owned(), Ok(all.into_iter().collect()))].into()), is_frozen);
+        draft.match_pattern(at, &world.catalog, |topic| visible.contains(&topic.get())).unwrap();
+        draft.retarget(at, &world.catalog)?;
+        draft.reconcile(at, 0, Some(&Target::new()), &world.catalog);
+        (draft.header.generation, draft.is_resubscribed) = (draft.basis.epoch, false);
+        world.draft = draft;
+        Ok(world.draft.ownership[at].assigned.keys().map(|(topic, _)| topic.get()).collect())
+    }
+
+    fn seat_with_pattern(world: &mut World, rack: String) {
+        let at = world.draft.seat(None, MemberProfile::default());
+        let selection = Arc::new(TopicSelection { pattern: ".*".to_owned(), rack, ..Default::default() });
+        world.draft.change(at, |own| own.selection = selection);
+    }
+
+    #[test]
+    fn members_with_different_permissions_settle_also_without_room_for_their_hidden_topics() {
+        for seed in 0..200 {
+            let (mut world, dice) = (World::default(), &mut StdRng::seed_from_u64(seed));
+            world.catalog.extend(TOPICS.into_iter().zip((1..).map(|id| (CatalogId(id), 4))));
+            let permissions = |dice: &mut StdRng| Vec::from_iter((1..=3).filter(|_| dice.random_bool(0.6)));
+            let mut visible = [(); 4].map(|()| permissions(dice));
+            let step = |world: &mut World, at, visible: &[u32]| {
+                let topics = pattern_step(world, at, visible, false).unwrap();
+                assert!(topics.iter().all(|topic| visible.contains(topic)), "seed {seed}");
+                topics.len()
+            };
+            for (at, visible) in visible.iter().enumerate() {
+                let fills_half = at == 0 && seed % 10 == 0;
+                seat_with_pattern(
+                    &mut world,
+                    "r".repeat(usize::from(fills_half) * GROUP_METADATA_BYTES_MAX / 2),
+                );
+                step(&mut world, at, visible);
+            }
+            for _ in 0..20 {
+                let at = dice.random_range(0..4);
+                if dice.random_bool(0.3) {
+                    visible[at] = permissions(dice);
+                }
+                step(&mut world, at, &visible[at]);
+            }
+            let mut round = || {
+                let owned: usize = (0..4).map(|at| step(&mut world, at, &visible[at])).sum();
+                (owned, world.draft.epoch())
+            };
+            let rounds = [(); 6].map(|()| round());
+            let partitions = 4 * BTreeSet::from_iter(visible.iter().flatten()).len();
+            assert_eq!(rounds[5], (partitions, rounds[4].1), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_group_beyond_its_limit_keeps_its_partitions_and_admits_nobody() {
+        let mut world = World::default();
+        world.catalog.insert("a", (CatalogId(1), 2));
+        seat_with_pattern(&mut world, String::new());
+        assert_eq!(pattern_step(&mut world, 0, &[1, 2], false), Ok(vec![1, 1]));
+        world.catalog.insert("b", (CatalogId(2), 199_999));
+        assert_eq!(pattern_step(&mut world, 0, &[1, 2], false), Err(GroupRefusal::Full));
+        assert_eq!((pattern_step(&mut world, 0, &[1, 2], true), world.draft.epoch()), (Ok(vec![1, 1]), 1));
+        seat_with_pattern(&mut world, String::new());
+        assert_eq!(pattern_step(&mut world, 1, &[1, 2], true), Err(GroupRefusal::Full));
     }
 }

@@ -2,12 +2,11 @@
 //! group, so no request can move one by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use ledgermq_admin::Error;
 use ledgermq_common::ids::leader_epoch;
 use ledgermq_common::{Term, TopicName};
-use ledgermq_edge::metadata::catalog::PartitionedTopic;
+use ledgermq_edge::metadata::catalog::TopicLayout;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::Code;
 use ledgermq_edge::request::topology::home_of;
@@ -23,12 +22,13 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 const UNCLEAN_ELECTION: i8 = 1;
 
 /// The topics of these names that exist, and that no Deny rule hides.
-async fn existing(call: &Call, names: Vec<&str>) -> Result<Vec<Arc<PartitionedTopic>>, Failure> {
+async fn existing(call: &Call, names: Vec<&str>) -> Result<Vec<TopicLayout>, Failure> {
     let shown = names
         .into_iter()
         .filter(|name| !call.edge().guard().hides(&call.context, Intent::InspectTopic(name)));
     let names = Vec::from_iter(BTreeSet::from_iter(shown.filter_map(|name| names::topic(name).ok())));
-    let lookups = call.edge().metadata().partitioned_topics(&call.context, &names, false).await.into_iter();
+    let lookups =
+        call.edge().metadata().listed_layouts(&call.context, &names).await.map_err(Error::from)?.into_iter();
     let found =
         lookups.filter(|lookup| !lookup.as_ref().is_err_and(|refused| refused.code == Code::TopicNotFound));
     Ok(found.collect::<Result<_, _>>().map_err(Error::from)?)
@@ -67,10 +67,10 @@ async fn log_dir(call: &Call, request: DescribeLogDirsRequest) -> Result<Describ
             partition_size: bytes.cast_signed(),
             ..Default::default()
         });
-        let wanted = wanted.get(topic.name.as_str());
+        let wanted = wanted.get(topic.name().as_str());
         let partitions =
             partitions.filter(|of| wanted.is_none_or(|wanted| wanted.contains(&of.partition_index)));
-        DescribeLogDirsTopic { name: topic.name.to_string(), partitions: partitions.collect() }
+        DescribeLogDirsTopic { name: topic.name().to_string(), partitions: partitions.collect() }
     });
     let topics = topics.filter(|topic| !topic.partitions.is_empty()).collect();
     let node = call
@@ -166,13 +166,16 @@ pub(crate) async fn list_partition_reassignments(
 }
 
 /// The routes of the partitions that a request names.
-struct Routes(Cluster, BTreeMap<String, Arc<PartitionedTopic>>);
+struct Routes(Cluster, BTreeMap<String, TopicLayout>);
 
 impl Routes {
     async fn of(call: &Call, topics: Vec<&str>) -> Result<Self, Failure> {
         cluster_for(call, Intent::OperateCluster)?;
-        let topics =
-            existing(call, topics).await?.into_iter().map(|topic| (topic.name.to_string(), topic)).collect();
+        let topics = existing(call, topics)
+            .await?
+            .into_iter()
+            .map(|topic| (topic.name().to_string(), topic))
+            .collect();
         Ok(Self(call.cluster().await.ok_or(ErrorCode::REQUEST_TIMED_OUT)?, topics))
     }
 

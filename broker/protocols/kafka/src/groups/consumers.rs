@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat and ConsumerGroupDescribe: the groups whose partitions the broker assigns (KIP-848).
 //!
-//! This node matches a member's regular expression, at every heartbeat, because it knows the member's permissions.
+//! The coordinator matches a member's regular expression. Below that feature level this node does, at every heartbeat.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use ledgermq_common::{TopicName, features};
 use ledgermq_edge::kafka::partition_groups::{
     ASSIGNORS, AWAY_EPOCH, JOIN_EPOCH, Request, Response, next_request_id,
 };
+use ledgermq_edge::kafka::pattern::Pattern;
 use ledgermq_edge::metadata::catalog::{number_of, topic_id};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::{Code, Refused};
@@ -26,6 +27,7 @@ use super::administration::name_of;
 use super::membership::new_member_id;
 use super::{error_of_number, error_of_refused, group_for, inspect};
 use crate::admin::{Failure, each, operations, status};
+use crate::partitions::log_unexplained;
 use crate::{Call, names};
 
 /// Kafka's default of `group.consumer.heartbeat.interval.ms`.
@@ -97,8 +99,10 @@ async fn heartbeat(call: &Call, request: ConsumerGroupHeartbeatRequest) -> Resul
         ..Default::default()
     };
     let matched = match &request.subscribed_topic_regex {
-        Some(pattern) => matching(call, pattern).await?,
-        None => None,
+        Some(pattern) if !call.edge().kafka().matches_patterns(&call.context).await.map_err(failed)? => {
+            matching(call, pattern).await?
+        }
+        _ => None,
     };
     let is_matched = request.subscribed_topic_regex.is_some();
     let beat = ConsumerHeartbeat {
@@ -166,25 +170,33 @@ fn validate(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Failure> {
     }
 }
 
-/// The sorted names of the topics that match and that the client may see, without the audit log. `None` while a
-/// broker group is unavailable, so that the member keeps its session and its topics.
+/// The sorted names of the topics that match and that the client may see, without the audit log. `None` while the
+/// topics cannot be listed, so that the member keeps its session and its topics.
 async fn matching(call: &Call, pattern: &str) -> Result<Option<Names>, Failure> {
     if pattern.is_empty() {
         return Ok(Some(Names::default()));
     }
-    let pattern =
-        names::pattern(pattern).map_err(|why| Failure::new(ErrorCode::INVALID_REGULAR_EXPRESSION, why))?;
-    let Ok(Ok(all)) = timeout(TOPIC_LIST_WAIT, names::list(call, TOPIC_LIST_AGE_MAX)).await else {
-        return Ok(None);
+    let late = |_| {
+        let why = "the topics cannot be listed for a pattern while a broker group is unavailable";
+        Err(Refused::new(Code::HaNotAvailable, why))
     };
-    let matches = move || Vec::from_iter(all.iter().filter(|name| pattern.is_match(name.as_str())).cloned());
-    let mut matched =
-        tokio::task::spawn_blocking(matches).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+    let all = timeout(TOPIC_LIST_WAIT, names::list(call, TOPIC_LIST_AGE_MAX)).await.unwrap_or_else(late);
+    let (text, listed) = (pattern.to_owned(), all.clone().unwrap_or_default());
+    let matched = names::matching(call, move || Pattern::of_topics(&text), listed, TopicName::as_str);
+    let mut matched = matched.await.map_err(failed)?;
+    if let Err(refused) = all {
+        log_unexplained(call, &refused);
+        return Ok(None);
+    }
     matched.retain(|name| {
         name.as_str() != ledgermq_access::AUDIT_TOPIC && call.sees(Intent::LookUpTopic(name.as_str()))
     });
     // A lookup gives a topic from an earlier release its entry in the catalog.
-    call.edge().metadata().partitioned_topics(&call.context_within(TOPIC_LIST_WAIT), &matched, false).await;
+    if let Err(refused) =
+        call.edge().metadata().listed_layouts(&call.context_within(TOPIC_LIST_WAIT), &matched).await
+    {
+        log_unexplained(call, &refused);
+    }
     Ok(Some(Names { names: matched.iter().map(TopicName::to_string).collect() }))
 }
 
@@ -218,8 +230,9 @@ async fn send(call: &Call, group: &str, beat: ConsumerHeartbeat) -> Result<Assig
         ),
         Ok(GroupRefusal::Full) => Failure::new(
             ErrorCode::GROUP_MAX_SIZE_REACHED,
-            "a limit is reached: a group has at most 4096 members, 4 MiB of subscriptions and 200000 partitions, and \
-             all groups together at most 256 MiB; divide the group",
+            "a limit is reached: a group has at most 4096 members, 4 MiB of subscriptions, 200000 partitions and \
+             1000000 pairs of a distinct subscription and a topic, and all groups together at most 256 MiB; divide \
+             the group",
         ),
         _ => error_of_number(refusal).into(),
     })

@@ -81,6 +81,7 @@ fn error_of_refused(refused: &Refused) -> ErrorCode {
     match refused.code {
         Code::Unauthorized => ErrorCode::GROUP_AUTHORIZATION_FAILED,
         Code::IllegalConsumerGroup => ErrorCode::INVALID_GROUP_ID,
+        Code::IllegalFilterExpression => ErrorCode::INVALID_REGULAR_EXPRESSION,
         Code::BadRequest | Code::PayloadTooLarge => ErrorCode::INVALID_REQUEST,
         // The feature level is too low.
         Code::PreconditionFailed => ErrorCode::UNSUPPORTED_VERSION,

@@ -2,13 +2,12 @@
 //! the epoch of the history to which the offset belongs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ledgermq_common::GroupName;
 use ledgermq_common::audit::json;
 use ledgermq_edge::kafka::partition_groups::{OFFSET_METADATA_BYTES_MAX, Request, Response, next_request_id};
-use ledgermq_edge::metadata::catalog::PartitionedTopic;
+use ledgermq_edge::metadata::catalog::TopicLayout;
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_edge::request::Code;
 use ledgermq_kafka::{
@@ -30,7 +29,7 @@ const TOPIC_IDS_SINCE_VERSION: i16 = 10;
 const DETAILED_COMMITS_MAX: u32 = 5;
 
 /// The topics of a request, each with its partitions or the error of all its partitions.
-pub(super) struct Topics(BTreeMap<String, Result<Arc<PartitionedTopic>, ErrorCode>>);
+pub(super) struct Topics(BTreeMap<String, Result<TopicLayout, ErrorCode>>);
 
 /// Partition numbers by topic, without duplicates, which would multiply the size of the response.
 type Wanted = BTreeMap<String, BTreeSet<i32>>;
@@ -50,7 +49,7 @@ impl Topics {
                 valid.push(name);
             }
         }
-        let lookups = call.edge().metadata().partitioned_topics(&call.context, &valid, false).await;
+        let lookups = call.edge().metadata().topic_layouts(&call.context, &valid, false).await;
         for (name, lookup) in valid.iter().zip(lookups) {
             match lookup {
                 Ok(topic) => drop(topics.insert(name.to_string(), Ok(topic))),
@@ -66,7 +65,7 @@ impl Topics {
         let topic =
             self.0.get(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.as_ref().map_err(|code| *code)?;
         let index = u32::try_from(index).ok().filter(|index| *index < topic.partition_count());
-        index.map(|index| (topic.number, index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+        index.map(|index| (topic.number(), index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
     }
 }
 
@@ -245,7 +244,7 @@ async fn fetch_identified(
     if wanted.is_none() && call.version >= TOPIC_IDS_SINCE_VERSION {
         let names = found.iter().map(|of| of.name.as_str()).collect();
         let topics = Topics::look_up(call, names, Intent::LookUpTopic).await?.0.into_iter();
-        ids.extend(topics.filter_map(|(name, topic)| Some((name, topic.ok()?.id))));
+        ids.extend(topics.filter_map(|(name, topic)| Some((name, topic.ok()?.id()))));
         found.retain(|of| ids.contains_key(&of.name));
     }
     found.iter_mut().for_each(|of| of.topic_id = ids.get(&of.name).copied().unwrap_or(NO_ID));
@@ -303,7 +302,7 @@ async fn fetch(
         return Ok(all.collect());
     };
     let offsets = stored.iter_mut().filter_map(|(name, offsets)| {
-        let topic = topics.0.get(name)?.as_deref().ok()?;
+        let topic = topics.0.get(name)?.as_ref().ok()?;
         Some(offsets.values_mut().map(move |offset| (topic, offset)))
     });
     let offsets = offsets.flatten().collect();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ledgermq_edge::kafka::pattern::Pattern;
 use ledgermq_edge::kafka::producers::{ActiveProducer, TransactionStatus, TransactionalId};
 use ledgermq_edge::metadata::catalog::PartitionedTopic;
 use ledgermq_edge::policy::users::Intent;
@@ -33,25 +34,24 @@ pub(crate) async fn list_transactions(
 ) -> ListTransactionsResponse {
     let states = BTreeSet::from_iter(request.state_filters);
     let producers = BTreeSet::from_iter(request.producer_id_filters);
-    let pattern = request.transactional_id_pattern.filter(|text| !text.is_empty());
-    let Ok(pattern) = pattern.map(|text| names::pattern(&text)).transpose() else {
-        return ListTransactionsResponse {
-            error_code: ErrorCode::INVALID_REGULAR_EXPRESSION,
-            ..Default::default()
-        };
-    };
     let (now, duration) = (call.edge().router().now().get(), u64::try_from(request.duration_filter).ok());
     let is_wanted = |id: &TransactionalId| {
         duration.is_none_or(|duration| now.saturating_sub(id.started_ms.unwrap_or(0)) > duration)
             && (states.is_empty() || states.contains(state_of(id)))
             && (producers.is_empty() || producers.contains(&producer_id(id)))
             && call.sees(Intent::DescribeTransactionalId(&id.name))
-            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&id.name))
     };
     let mut response = ListTransactionsResponse::default();
     let listed = match call.is_coordinator().await {
         true => call.edge().kafka().list_transactional_ids(&call.context, is_wanted).await,
         false => Ok(Vec::new()),
+    };
+    let listed = match (listed, request.transactional_id_pattern.filter(|text| !text.is_empty())) {
+        (Ok(ids), Some(text)) => {
+            let compile = move || Pattern::of_transactional_ids(&text);
+            names::matching(call, compile, ids.into(), |id: &TransactionalId| &id.name).await
+        }
+        (listed, _) => listed,
     };
     match listed {
         Ok(ids) => response.transaction_states.extend(ids.into_iter().map(|id| ListedTransaction {

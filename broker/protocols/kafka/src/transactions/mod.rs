@@ -276,6 +276,7 @@ fn failure_of(refused: &Refused) -> ErrorCode {
     let code = match refused.code {
         Code::Unauthorized => return ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         Code::PreconditionFailed => ErrorCode::UNSUPPORTED_VERSION,
+        Code::IllegalFilterExpression => ErrorCode::INVALID_REGULAR_EXPRESSION,
         Code::BadRequest | Code::PayloadTooLarge => ErrorCode::INVALID_REQUEST,
         _ => {
             tracing::debug!(%refused, "a request of a producer failed; the client will retry");

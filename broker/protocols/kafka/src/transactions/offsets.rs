@@ -1,6 +1,7 @@
 //! TxnOffsetCommit: consumer offsets that take effect when their transaction commits.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ledgermq_edge::kafka::partition_groups::OFFSET_METADATA_BYTES_MAX;
 use ledgermq_edge::kafka::producers::{AddTransactionOffsets, ProducerError, ProducerRejection};
@@ -48,7 +49,8 @@ pub(crate) async fn txn_offset_commit(
                     return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
                 }
                 let position = (of.committed_offset, of.committed_leader_epoch);
-                let offset = histories::offset_to_commit(call, found, of.partition_index, position).await?;
+                let layout = Arc::clone(found).into();
+                let offset = histories::offset_to_commit(call, &layout, of.partition_index, position).await?;
                 offsets.push(PartitionOffset { topic: found.number, partition, offset, metadata });
                 Ok(())
             };

@@ -9,15 +9,15 @@ use super::groups::{GROUP, Member};
 use super::{Client, admin, start, start_with};
 use crate::support::{Node, eventually};
 
-struct Consumer {
-    client: Client,
+pub(super) struct Consumer {
+    pub client: Client,
     /// The next heartbeat.
-    next: ConsumerGroupHeartbeatRequest,
-    assigned: Vec<TopicIdPartitions>,
+    pub next: ConsumerGroupHeartbeatRequest,
+    pub assigned: Vec<TopicIdPartitions>,
 }
 
 impl Consumer {
-    fn of(node: &Node, id: &str) -> Self {
+    pub fn of(node: &Node, id: &str) -> Self {
         let next = ConsumerGroupHeartbeatRequest {
             group_id: GROUP.to_owned(),
             member_id: id.to_owned(),
@@ -29,13 +29,13 @@ impl Consumer {
         Self { client: Client::of(node), next, assigned: Vec::new() }
     }
 
-    fn error(&mut self) -> ErrorCode {
+    pub fn error(&mut self) -> ErrorCode {
         self.client.call(1, &self.next).error_code
     }
 
     /// Returns the assigned partitions. Later heartbeats omit what has not changed.
     #[track_caller]
-    fn heartbeat(&mut self) -> Vec<i32> {
+    pub fn heartbeat(&mut self) -> Vec<i32> {
         let response = self.client.call(1, &self.next);
         assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
         self.next = ConsumerGroupHeartbeatRequest {
@@ -51,7 +51,7 @@ impl Consumer {
 
     /// Reports that it reads exactly what it was assigned.
     #[track_caller]
-    fn confirm(&mut self) -> Vec<i32> {
+    pub fn confirm(&mut self) -> Vec<i32> {
         self.next.topic_partitions = Some(self.assigned.clone());
         self.heartbeat()
     }
@@ -77,7 +77,7 @@ impl Consumer {
         self.client.call(9, &request).topics[0].partitions[0].error_code
     }
 
-    fn describe(&mut self) -> DescribedConsumerGroup {
+    pub fn describe(&mut self) -> DescribedConsumerGroup {
         let request =
             ConsumerGroupDescribeRequest { group_ids: vec![GROUP.to_owned()], ..Default::default() };
         self.client.call(1, &request).groups.remove(0)

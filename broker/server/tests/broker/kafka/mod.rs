@@ -14,6 +14,7 @@ mod invalid_records;
 mod kept;
 mod on_call;
 mod other_protocols;
+mod patterns;
 mod producer_order;
 mod replicas;
 mod tombstones;

@@ -15,12 +15,23 @@ pub type TopicPartition = (CatalogId, u32);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicSelection {
     pub topics: BTreeSet<String>,
-    /// A regular expression, or empty. Nodes match it, and report the result.
+    /// A regular expression, or empty.
     pub pattern: String,
+    /// Below `SHARED_MATCHES`, the names of the topics that match. From then on, the encoding of [`Hidden`], whose
+    /// items begin with a character that no topic of Kafka has.
     pub matched: BTreeSet<String>,
     /// The preferred one, or empty.
     pub assignor: String,
     pub rack: String,
+}
+
+/// The topics of its group that a member's pattern matches, and that the member may not see.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Hidden {
+    /// Stored as `!` and the decimal id of each.
+    Topics(BTreeSet<CatalogId>),
+    /// Too many to store, so every topic outside the member's target counts as hidden. Stored as `!`.
+    AllNew,
 }
 
 /// The partitions of one member. No partition is in `assigned` of two members.

@@ -16,17 +16,41 @@ use crate::encoding::record::Record;
 use crate::encoding::record_keys::{RecordKey, kinds};
 use crate::kafka::Kafka;
 use crate::kafka::commands::assignments::{
-    AssignmentBasis, Ownership, ReconcileMember, ReturnToClassic, TopicSelection,
+    AssignmentBasis, Hidden, Ownership, ReconcileMember, ReturnToClassic, TopicSelection,
 };
 use crate::kafka::commands::partition_groups::{MemberRef, Opaque, PartitionOffset};
 use crate::kernel::Kernel;
+use crate::names::CatalogId;
 
 /// What a partition or the name of a topic counts for besides its text.
 const ITEM_BYTES: usize = 24;
+/// Begins each item of an encoded [`Hidden`].
+const HIDDEN: &str = "!";
 
 impl TopicSelection {
     pub fn names(&self) -> impl Iterator<Item = &String> {
-        self.topics.union(&self.matched)
+        self.topics.union(&self.matched).filter(|name| !name.starts_with(HIDDEN))
+    }
+
+    pub fn hides_all_new(&self) -> bool {
+        self.matched.contains(HIDDEN)
+    }
+
+    pub fn hidden(&self) -> Hidden {
+        if self.hides_all_new() {
+            return Hidden::AllNew;
+        }
+        let ids = self.matched.iter().filter_map(|item| item.strip_prefix(HIDDEN)?.parse().ok());
+        Hidden::Topics(ids.map(CatalogId).collect())
+    }
+
+    #[must_use]
+    pub fn with_hidden(&self, hidden: &Hidden) -> Self {
+        let matched = match hidden {
+            Hidden::Topics(topics) => topics.iter().map(|topic| format!("{HIDDEN}{}", topic.get())).collect(),
+            Hidden::AllNew => [HIDDEN.to_owned()].into(),
+        };
+        Self { matched, ..self.clone() }
     }
 
     pub fn bytes(&self) -> usize {
@@ -215,7 +239,6 @@ mod tests {
     use super::*;
     use crate::kafka::commands::partition_groups::MemberProfile;
     use crate::kafka::partition_groups::MEMBERS_BYTES_MAX;
-    use crate::names::CatalogId;
 
     fn take(kafka: &mut Kafka, epoch: u32, partitions: u32) -> GroupOutcome {
         let header = kafka.groups.named("g").map(|(_, of)| of.header.clone()).unwrap_or_default();
