@@ -22,7 +22,7 @@ pub struct GroupChanges(Values);
 
 impl GroupChanges {
     /// Also rejects a setting that a broker group could not act on yet, so that no part of the change is made.
-    pub async fn new(cluster: &Cluster, mut changes: Values) -> Result<Self> {
+    pub async fn new(cluster: &Cluster, name: &str, mut changes: Values) -> Result<Self> {
         for (key, value) in &changes {
             let setting = validate(key, value).map_err(Error::invalid_argument)?;
             if let Some(Setting { effect: Effect::Enforced(level), default, .. }) = setting
@@ -43,7 +43,11 @@ impl GroupChanges {
                 return Err(Error::invalid_argument(why));
             }
         }
-        Ok(Self(changes))
+        let changes = Self(changes);
+        if let Some(start_ms) = changes.value(&START_TIME).filter(|start_ms| *start_ms > 0) {
+            check_start(cluster, name, start_ms).await?;
+        }
+        Ok(changes)
     }
 
     /// Resets every attribute of the table.
@@ -97,6 +101,25 @@ impl GroupChanges {
         options.set_attributes(attributes);
         options
     }
+}
+
+/// A running group may lack a position in some broker groups, where a later start would skip a part of its backlog.
+async fn check_start(cluster: &Cluster, name: &str, start_ms: u64) -> Result<()> {
+    let (mut is_later, mut read) = (false, None);
+    for group in cluster.groups()? {
+        is_later |= options_in(cluster, &group, name).await?.start_ms < start_ms;
+        let show = wire::ShowProgress { consumer_group: name.to_owned(), ..Default::default() };
+        let page: wire::ProgressPage =
+            cluster.as_node().operate(&group, Operation::ShowProgress(show)).await?;
+        read = read.or(page.queues.into_iter().next());
+    }
+    if is_later && read.is_some() {
+        return Err(Error::failed_precondition(format!(
+            "start.time cannot be raised, because consumer group {name} has begun to consume; to skip messages, use \
+             `ledgermq admin group reset`"
+        )));
+    }
+    Ok(())
 }
 
 async fn check_level(cluster: &Cluster, key: &str, required: ledgermq_common::FeatureLevel) -> Result<()> {
@@ -162,7 +185,7 @@ pub(crate) async fn configure(
 ) -> Result<wire::ConsumerGroupConfig> {
     let wire::ConfigureConsumerGroupRequest { name, settings } = request;
     check_consumer_group(cluster, &name).await?;
-    let changes = GroupChanges::new(cluster, settings).await?;
+    let changes = GroupChanges::new(cluster, &name, settings).await?;
     let is_restricted = consumer_groups::authorize_settings(cluster, &changes.request(&name)).await?;
     for group in cluster.groups()? {
         let present = options_in(cluster, &group, &name).await?;

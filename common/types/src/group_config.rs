@@ -4,7 +4,7 @@
 //! |---|---|
 //! | in the table, [`Enforced`] | takes effect |
 //! | in the table, [`Stored`] | is stored and reported |
-//! | any other that begins like one of [`RESERVED_PREFIXES`] | is rejected as a typing error |
+//! | any other that begins like one of [`RESERVED_PREFIXES`], or has the letters of a setting | is rejected as a typing error |
 //! | any other | is a label: stored and reported |
 
 use serde_json::{Map, Value};
@@ -21,8 +21,8 @@ use crate::topic_config::{BOOLEAN, Setting, Values, settings};
 settings! {
     FIFO: "fifo", BOOLEAN, "false", Enforced(BASE),
         "Whether the messages of a message group are delivered in order.";
-    MAX_ATTEMPTS: "max.attempts", Number(1, u32::MAX as i64), "17", Enforced(BASE),
-        "The deliveries of a message before it becomes a dead letter: up to 10000, or 4294967295 for no limit.";
+    MAX_ATTEMPTS: "max.attempts", Number(1, i32::MAX as i64), "17", Enforced(BASE),
+        "The deliveries of a message before it becomes a dead letter: up to 10000, or 2147483647 for no limit.";
     POP: "pop", BOOLEAN, "false", Enforced(GROUP_COORDINATOR),
         "Whether the push consumers of the remoting protocol consume by POP.";
     CONSUME_ENABLE: "consume.enable", BOOLEAN, "true", Enforced(GROUP_OPTIONS),
@@ -78,12 +78,18 @@ pub fn validate(key: &str, value: &str) -> Result<Option<&'static Setting>, Stri
             excerpt(value)
         )),
         None if value.is_empty() => Ok(None),
-        None if key.is_empty() || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => {
+        None if key.is_empty() || looks_like_a_setting(key) => {
             let known = Vec::from_iter(SETTINGS.iter().map(|setting| setting.key)).join(", ");
             Err(format!("consumer group setting \"{}\" is unknown; the settings are {known}", excerpt(key)))
         }
         None => Ok(None),
     }
+}
+
+fn looks_like_a_setting(key: &str) -> bool {
+    let letters = |key: &str| key.replace(|letter: char| !letter.is_alphanumeric(), "").to_lowercase();
+    RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+        || SETTINGS.iter().any(|of| letters(of.key) == letters(key))
 }
 
 impl GroupOptions {
@@ -126,6 +132,7 @@ mod tests {
     fn a_misspelled_setting_is_rejected_and_a_label_is_not() {
         let error = validate("lite.sub.modle", "Exclusive").expect_err("misspelled");
         assert!(error.contains("lite.sub.model,"), "{error}");
+        assert!(validate("maxAttempts", "3").is_err() && validate("start.time", "1799166417").is_err());
         assert!(matches!(validate("owner", "payments"), Ok(None)));
         assert!(matches!(validate("lite.sub.modle", ""), Ok(None)), "an earlier release may have stored it");
     }

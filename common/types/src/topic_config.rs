@@ -169,6 +169,8 @@ pub enum Kind {
 }
 
 pub(crate) const BOOLEAN: Kind = Choice(&["true", "false"]);
+/// A smaller Unix time is more likely one in seconds than one before 1974.
+const SECONDS_MAX: i64 = 100_000_000_000;
 const NUMBER_BYTES_MAX: usize = 20;
 const INT_MAX: i64 = i32::MAX as i64;
 
@@ -193,7 +195,7 @@ impl Kind {
                 value.len() <= NUMBER_BYTES_MAX
                     && value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio))
             }
-            Time => value == "now" || number.is_some_and(|number| number >= 0),
+            Time => value == "now" || number.is_some_and(|ms| ms == 0 || ms >= SECONDS_MAX),
             Text(max) => value.len() <= max && value.bytes().all(|byte| (b' '..=b'~').contains(&byte)),
         }
     }

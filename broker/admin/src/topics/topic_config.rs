@@ -165,7 +165,10 @@ async fn plan_changes(
     let mut parts = Vec::new();
     for group in Vec::from_iter(draft.queues().keys().cloned()) {
         let existing = draft.described.get(&group).map(|topic| topic.message_type);
-        let of_type = only(MESSAGE_TYPE).filter(|_| existing.unwrap_or(present_type) != wanted_type);
+        let of_type = only(MESSAGE_TYPE).filter(|(_, name)| {
+            let is_mixed = draft.described.get(&group).is_some_and(TopicDescription::has_mixed_type);
+            existing.unwrap_or(present_type) != wanted_type || is_mixed != (name == "MIXED")
+        });
         let part: Values = match groups.is_empty() || groups.contains(&group) {
             true => changes.clone(),
             false => of_type.clone().into_iter().chain(only(WRITE_QUEUES).filter(|_| is_fifo)).collect(),

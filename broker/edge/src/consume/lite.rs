@@ -2,7 +2,8 @@
 //!
 //! A lite topic lies in one broker group, chosen by the server's own hash of its name over the parent's
 //! queues, as a message group does ([`crate::produce::order`]). A subscription is taken apart accordingly; a full
-//! list goes to every group, so that each forgets what the client no longer reads.
+//! list goes to every group, so that each forgets what the client no longer reads. So does a client's first addition,
+//! which binds the consumer group.
 //!
 //! | Request | Fault | Code |
 //! |---|---|---|
@@ -11,6 +12,8 @@
 //! | subscription | more lite topics than the consumer group allows a client | LITE_SUBSCRIPTION_QUOTA_EXCEEDED |
 //!
 //! A poll of a simple consumer goes to every broker group, as any does ([`super::fan_out`]).
+
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use ledgermq_common::limits::LITE_SUBSCRIPTIONS_PER_CLIENT_MAX;
@@ -21,6 +24,9 @@ use super::Consumer;
 use crate::metadata::topics::{HostedTopic, place_lite};
 use crate::request::validate::{self, Invalid};
 use crate::request::{CallContext, Code, GroupRequest, GroupResponse, LiteAction, Refused, SyncLite};
+
+/// Well within the 3 s that an SDK waits.
+const BINDING_WAIT: Duration = Duration::from_secs(1);
 
 impl Consumer {
     /// Changes which lite topics of a parent the client reads.
@@ -35,8 +41,9 @@ impl Consumer {
         }
         let additions = self.clients.sessions.lite_additions(context, &sync.consumer_group, &sync.topic);
         let mut additions = additions.lock().await;
+        let binds = sync.action == LiteAction::Add && !additions.is_bound();
         additions.complete(sync.action, &mut sync.lite_topics);
-        self.sync_lite_topics(context, &sync).await?;
+        self.sync_lite_topics(context, &sync, binds).await?;
         additions.done(sync.action, sync.lite_topics);
         Ok(())
     }
@@ -52,7 +59,12 @@ impl Consumer {
         Ok(place_lite(&self.metadata.locate_every(context, &parent).await?, name).0.group.clone())
     }
 
-    async fn sync_lite_topics(&self, context: &CallContext, sync: &SyncLite) -> Result<(), Refused> {
+    async fn sync_lite_topics(
+        &self,
+        context: &CallContext,
+        sync: &SyncLite,
+        binds: bool,
+    ) -> Result<(), Refused> {
         let (count, consumer_group) = (sync.lite_topics.len(), &sync.consumer_group);
         let hosted = self.metadata.locate_every(context, &sync.topic).await?;
         check_lite(&sync.topic, &hosted)?;
@@ -78,12 +90,20 @@ impl Consumer {
                 part.push(name.clone());
             }
         }
-        let calls = hosted.iter().zip(parts).filter(|(_, part)| is_full_list || !part.is_empty());
+        let calls = hosted.iter().zip(parts).filter(|(_, part)| is_full_list || binds || !part.is_empty());
         let calls = calls.map(|(hosted, lite_topics)| {
+            // An addition does not depend on a broker group that has none of its lite topics.
+            let is_needed = is_full_list || !lite_topics.is_empty();
             let (consumer_group, topic) = (consumer_group.clone(), sync.topic.clone());
             let part = SyncLite { consumer_group, topic, lite_topics, ..*sync };
             async move {
-                match self.router.call(&hosted.group, context, &GroupRequest::SyncLite(part)).await? {
+                let request = GroupRequest::SyncLite(part);
+                let call = self.router.call(&hosted.group, context, &request);
+                if !is_needed {
+                    drop(tokio::time::timeout(BINDING_WAIT, call).await);
+                    return Ok(());
+                }
+                match call.await? {
                     GroupResponse::Done => Ok(()),
                     other => Err(other.into_error(&hosted.group)),
                 }

@@ -33,7 +33,9 @@ pub(super) const ADDITION_WINDOW: Duration = Duration::from_secs(5);
 /// therefore arrive after an addition that it lacks, and would cancel that addition. To prevent this, a subscription's
 /// requests run one at a time under the lock of this value, and a full list is extended by the recent additions.
 #[derive(Debug, Default)]
-pub(crate) struct Additions(BTreeMap<String, Instant>);
+pub(crate) struct Additions {
+    added: BTreeMap<String, Instant>,
+}
 
 /// Attached to the session.
 type AdditionsBySubscription = BTreeMap<(ConsumerGroupName, TopicName), Arc<Mutex<Additions>>>;
@@ -98,11 +100,16 @@ impl Sessions {
 }
 
 impl Additions {
+    /// Whether a request has succeeded lately, and so has bound the consumer group in every broker group.
+    pub(crate) fn is_bound(&self) -> bool {
+        !self.added.is_empty()
+    }
+
     /// Extends a full list by the recent additions that it lacks.
     pub(crate) fn complete(&mut self, action: LiteAction, lite_topics: &mut Vec<String>) {
         self.expire();
         if action == LiteAction::Replace {
-            let missing = self.0.keys().filter(|added| !lite_topics.contains(added));
+            let missing = self.added.keys().filter(|added| !lite_topics.contains(added));
             let missing: Vec<String> = missing.cloned().collect();
             lite_topics.extend(missing);
         }
@@ -113,17 +120,17 @@ impl Additions {
         match action {
             LiteAction::Add => {
                 let now = Instant::now();
-                self.0.extend(lite_topics.into_iter().map(|added| (added, now)));
+                self.added.extend(lite_topics.into_iter().map(|added| (added, now)));
             }
-            LiteAction::Remove => self.0.retain(|added, _| !lite_topics.contains(added)),
-            LiteAction::RemoveAll => self.0.clear(),
+            LiteAction::Remove => self.added.retain(|added, _| !lite_topics.contains(added)),
+            LiteAction::RemoveAll => self.added.clear(),
             LiteAction::Replace => {}
         }
     }
 
     /// Returns whether any addition is left.
     fn expire(&mut self) -> bool {
-        self.0.retain(|_, at| at.elapsed() < ADDITION_WINDOW);
-        !self.0.is_empty()
+        self.added.retain(|_, at| at.elapsed() < ADDITION_WINDOW);
+        !self.added.is_empty()
     }
 }

@@ -1,5 +1,7 @@
 //! The options of RocketMQ's subscription groups, on the leader: setting, listing and enforcing them.
 
+use std::sync::Arc;
+
 use ledgermq_admin::group_config::describe;
 use ledgermq_common::features;
 use ledgermq_edge::request::consumption::{self, GroupOptionsPage, ListGroupOptions};
@@ -7,6 +9,7 @@ use ledgermq_edge::request::{Code, GroupResponse, Refused};
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{ConsumerGroupId, ConsumerGroupView, GroupAttributes, SetGroupOptions, Typed};
 
+use super::lite_parents;
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
@@ -15,7 +18,7 @@ use crate::kernel::levels::require_level;
 const GROUPS_PER_PAGE_MAX: usize = 256;
 
 pub(crate) async fn set(
-    kernel: &Kernel,
+    kernel: &Arc<Kernel>,
     asked: &consumption::SetGroupOptions,
 ) -> Result<GroupResponse, Ended> {
     let (name, options) = (asked.consumer_group.as_str(), asked.options.clone());
@@ -32,11 +35,18 @@ pub(crate) async fn set(
     let group = kernel.state.consumer_group(name).ok_or_else(|| {
         Refused::new(Code::ConsumerGroupNotFound, format!("consumer group \"{name}\" does not exist"))
     })?;
-    if options == kernel.state.group_options(group.id) {
-        return Ok(GroupResponse::Done);
+    let before = kernel.state.group_options(group.id);
+    let ends_wildcard = before.is_wildcard && !options.is_wildcard;
+    if options != before {
+        let command = Typed::SetGroupOptions(SetGroupOptions { consumer_group: group.id, options });
+        kernel.propose(command.encode(kernel.now())).await??;
     }
-    let command = Typed::SetGroupOptions(SetGroupOptions { consumer_group: group.id, options });
-    kernel.propose(command.encode(kernel.now())).await??;
+    for topic in kernel.state.subscribed_topics(group.id).into_iter().filter(|_| ends_wildcard) {
+        if let Some(topic) = kernel.state.topic_by_id(topic) {
+            lite_parents::end(kernel, group.id, &topic).await?;
+        }
+    }
+    lite_parents::follow_settings(kernel, group.id).await?;
     Ok(GroupResponse::Done)
 }
 

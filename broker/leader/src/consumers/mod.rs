@@ -3,6 +3,7 @@
 pub(crate) mod auto_creation;
 mod figures;
 pub(crate) mod group_options;
+pub(crate) mod lite_parents;
 mod liveness;
 pub(crate) mod subscriptions;
 pub(crate) mod termination;

@@ -24,13 +24,14 @@ use ledgermq_edge::request::{
 };
 use ledgermq_state as state;
 use ledgermq_state::{
-    ClientHash, ConsumerGroupId, ExpireLite, LiteAction, LiteStart, MessageType, ReadLiteParent,
-    ReleaseClient, TopicId, TopicView, Typed,
+    ClientHash, ConsumerGroupId, ExpireLite, LiteAction, LiteStart, MessageType, ReleaseClient, TopicId,
+    TopicView, Typed,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Delivery;
+use crate::consumers::lite_parents;
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
 use crate::kernel::errors::{Ended, refused};
@@ -121,9 +122,7 @@ pub(crate) async fn sync(
     let command = if moves { Typed::SeekLite(command) } else { Typed::SyncLite(command) };
     match kernel.propose(command.encode(kernel.now())).await? {
         Ok(synced) => {
-            if !is_wildcard && kernel.state.reads_parent(consumer_group.id, topic.id) {
-                read_parent(kernel, consumer_group.id, &topic, false).await?;
-            }
+            lite_parents::follow_settings(kernel, consumer_group.id).await?;
             if synced.added + synced.removed > 0 {
                 delivery.takeover_notices.forget(consumer_group.id, &context.client_id);
             }
@@ -131,18 +130,6 @@ pub(crate) async fn sync(
         }
         Err(refusal) => Err(refused(refusal, sync.topic.as_str()).into()),
     }
-}
-
-/// Makes a consumer group read all lite topics of a parent, or ends that.
-pub(super) async fn read_parent(
-    kernel: &Kernel,
-    group: ConsumerGroupId,
-    topic: &TopicView,
-    reads: bool,
-) -> Result<(), Ended> {
-    let command = Typed::ReadLiteParent(ReadLiteParent { consumer_group: group, topic: topic.id, reads });
-    let answer = kernel.propose(command.encode(kernel.now())).await?;
-    answer.map(drop).map_err(|refusal| refused(refusal, &topic.name).into())
 }
 
 /// `default` is the start time of the consumer group.

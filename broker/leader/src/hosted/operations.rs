@@ -32,7 +32,7 @@ use ledgermq_state::{
 
 use super::HostedGroup;
 use crate::access::{pages, quotas, roles, users};
-use crate::consumers::group_options;
+use crate::consumers::{group_options, lite_parents};
 use crate::coordinator::members;
 use crate::delivery::dead_letters::{self, ReadLetter};
 use crate::growth::{self, undrained};
@@ -349,6 +349,7 @@ async fn set_consumer_group(
     for command in attributes.into_iter().chain(pops) {
         hosted.kernel.propose(command.encode(hosted.kernel.now())).await??;
     }
+    lite_parents::follow_settings(&hosted.kernel, id).await?;
     Ok(show_consumer_group(hosted, &name))
 }
 

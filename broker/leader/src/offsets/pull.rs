@@ -348,6 +348,10 @@ pub(crate) async fn reset(
     let topic = topic_of(&offsets.kernel, topic)?;
     let consumer_group = offsets.consumers.consumer_group_or_create(consumer_group).await?;
     barrier(&offsets.kernel).await?;
+    let is_parent = topic.settings.message_type == ledgermq_state::MessageType::Lite;
+    if is_parent && offsets.kernel.state.group_options(consumer_group.id).is_wildcard {
+        crate::consumers::lite_parents::begin(&offsets.kernel, consumer_group.id, &topic).await?;
+    }
     let targets = targets(&offsets.kernel, Some(consumer_group.id), &topic, to)?;
     let (mut moved, mut id) = (0, id);
     for part in targets.chunks(QUEUES_PER_RESET_MAX) {

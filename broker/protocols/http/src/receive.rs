@@ -165,14 +165,18 @@ impl Subscription {
     async fn subscribe_to_lite_topics(&self, call: &Call, context: &CallContext) -> Result<(), Problem> {
         let edge = call.web.edge();
         if self.lite_topics.is_empty() {
-            let is_lite = edge
-                .metadata()
-                .locate(context, &self.topic)
-                .await
-                .is_ok_and(|hosted| crate::tail::is_lite(&hosted));
+            let hosted = edge.metadata().locate(context, &self.topic).await.unwrap_or_default();
+            let Some(part) = hosted.first().filter(|_| crate::tail::is_lite(&hosted)) else { return Ok(()) };
+            let options = edge
+                .consumer()
+                .group_options(&part.group, &context.by_this_node(), self.group.as_str())
+                .await?;
+            if options.values().any(|options| options.is_wildcard) {
+                return Ok(());
+            }
             let detail =
-                || format!("lite_topics is required, because topic \"{}\" has the type LITE", self.topic);
-            return if is_lite { Err(Problem::of(Code::IllegalLiteTopic, detail())) } else { Ok(()) };
+                format!("lite_topics is required, because topic \"{}\" has the type LITE", self.topic);
+            return Err(Problem::of(Code::IllegalLiteTopic, detail));
         }
         let sync = SyncLite {
             consumer_group: self.group.clone(),

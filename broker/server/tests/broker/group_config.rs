@@ -148,9 +148,10 @@ async fn a_group_with_a_start_time_skips_only_what_was_stored_before_it() {
     send("before").await;
     let sent_by = SystemClock.now();
     eventually("the next millisecond", || (SystemClock.now() > sent_by).then_some(()));
-    for name in ["billing", "agents"] {
+    for name in ["billing", "agents", "archive"] {
         configure(&cluster, name, &[("start.time", "now")]).await.expect("configured");
     }
+    configure(&cluster, "archive", &[("lite.sub.wildcard", "true")]).await.expect("configured");
     send("after").await;
     assert_eq!(
         sync_for(&client, "agents", "rooms", LiteSubscriptionAction::PartialAdd, &["a"]).await,
@@ -160,11 +161,40 @@ async fn a_group_with_a_start_time_skips_only_what_was_stored_before_it() {
     assert_eq!(drain(&client, "rooms", "agents").await, ["after"]);
 
     send("later").await;
-    configure(&cluster, "billing", &[("start.time", "now")]).await.expect("configured");
-    assert_eq!(drain(&client, "orders", "billing").await, ["later"], "the group has a position");
+    let raised = configure(&cluster, "billing", &[("start.time", "now")]).await.expect_err("rejected");
+    assert!(raised.message().contains("group reset"), "{raised}");
+    assert_eq!(drain(&client, "orders", "billing").await, ["later"]);
+    assert_eq!(drain(&client, "rooms", "archive").await, ["after", "later"]);
     let future =
         configure(&cluster, "billing", &[("start.time", "99999999999999")]).await.expect_err("rejected");
     assert!(future.message().contains("in the future"), "{future}");
+    stop(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bound_wildcard_group_is_owed_messages_before_its_first_receive_and_none_after_its_end() {
+    let cluster = lite::start(1, "rooms", MessageType::Lite).await;
+    let client = Client::connect(&cluster.nodes[0].client_addr()).await;
+    configure(&cluster, "all", &[("lite.sub.wildcard", "true"), ("lite.bind.topic", "rooms")])
+        .await
+        .expect("configured");
+    let send = async |round: &str| {
+        for room in ["a", "b", "c", "d", "e", "f"] {
+            client.send(lite(room, &format!("{room}{round}"))).await;
+        }
+    };
+    send("1").await;
+    let lag = |state: &ledgermq_state::BrokerState| {
+        state
+            .lag(state.consumer_group("all").expect("created").id, state.topic("rooms").expect("created").id)
+            .ready
+    };
+    assert_eq!(cluster.nodes[0].all_hosted().iter().map(|hosted| lag(hosted.state())).sum::<u64>(), 6);
+
+    configure(&cluster, "all", &[("lite.sub.wildcard", "false")]).await.expect("configured");
+    send("2").await;
+    assert_eq!(sync_for(&client, "all", "rooms", LiteSubscriptionAction::PartialAdd, &["a"]).await, Code::Ok);
+    assert_eq!(drain(&client, "rooms", "all").await, ["a1", "a2"]);
     stop(cluster).await;
 }
 

@@ -452,7 +452,7 @@ async fn an_ordinary_consumer_reads_the_whole_parent_and_a_lite_consumer_never_d
     let ((_, woken), _) = tokio::join!(waiting, send);
     assert_eq!(Vec::from_iter(woken.iter().map(id)), ["6"]);
 
-    assert_eq!(sync(&agent, LiteSubscriptionAction::CompleteAdd, &["new"]).await, Code::Ok);
+    assert_eq!(sync(&agent, LiteSubscriptionAction::PartialAdd, &["new"]).await, Code::Ok);
     assert_eq!(archiver.receive("rooms", "agents", short()).await.0, Code::IllegalConsumerGroup);
     assert_eq!(archiver.pull("rooms", "archive", Pull::default()).await.0, Code::Forbidden);
     stop(cluster).await;

@@ -47,11 +47,18 @@ impl Delivery {
         kernel: &mut Kernel,
         command: ReadLiteParent,
     ) -> Result<ConsumerGroupResult, Refusal> {
-        let ReadLiteParent { consumer_group: group, topic, reads } = command;
+        let ReadLiteParent { consumer_group: group, topic, reads, starts } = command;
         if !kernel.consumer_groups.contains_key(&group) {
             return Err(Refusal::ConsumerGroupUnknown);
         }
         kernel.lite_parent(topic)?;
+        for (queue, start) in starts {
+            let Some(range) = kernel.lite.range(topic, queue.get()) else { continue };
+            let subscription = self.subscriptions.entry((group, topic)).or_default();
+            subscription.progress_mut(queue.get(), start.get().clamp(range.min, range.max));
+            kernel.dirty.insert(RecordKey::Progress((group, topic, queue.get())));
+            self.update_backlog(kernel, (group, topic, queue.get()));
+        }
         if !reads {
             self.drop_parent_readers(kernel, |of| of == (topic, group));
         } else if !self.reads_parent(group, topic) {

@@ -282,7 +282,8 @@ fn a_group_that_reads_the_parent_gets_every_lite_topic_also_after_a_restart_and_
     let mut bed = Bed::on(Replica::open(Some(directory.path()), Log::default()));
     bed.replica.propose(&Command::SetLiteTopic(SetLiteTopic { topic: bed.topic, expire_after_ms: MINUTE }));
     bed.send("earlier");
-    let read = ReadLiteParent { consumer_group: bed.group, topic: bed.topic, reads: true };
+    let read =
+        ReadLiteParent { consumer_group: bed.group, topic: bed.topic, reads: true, starts: Vec::new() };
     bed.replica.propose(&Command::ReadLiteParent(read));
     let first = bed.receive("archiver", 10);
     assert_eq!(bed.ack(&first), [DeliveryOutcome::Done]);

@@ -470,7 +470,12 @@ impl Leader {
                 if *client == 0
                     && self.replica.state.feature_level() >= ledgermq_common::features::LITE_POSITIONS
                 {
-                    let read = ReadLiteParent { consumer_group: group, topic, reads: max % 4 > 0 };
+                    let read = ReadLiteParent {
+                        consumer_group: group,
+                        topic,
+                        reads: max % 4 > 0,
+                        starts: vec![(QueueId(1 << 24), QueueOffset(1))],
+                    };
                     self.propose_command(&Command::ReadLiteParent(read));
                 }
                 let plan = self.replica.state.plan_lite_receive(&LiteReceive {

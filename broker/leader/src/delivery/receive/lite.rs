@@ -1,17 +1,17 @@
 //! Receiving from the lite topics a client reads: the same steps with a plan of its own. There is no
 //! filter, and every lite topic is in order.
 
-use ledgermq_common::features;
+use std::sync::Arc;
+
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
-use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
+use ledgermq_edge::request::{Code, Filter, ReceiveRequest, Refused};
 use ledgermq_state as state;
 use ledgermq_state::{ClientHash, ConsumerGroupView, LiteReceive, TopicView, Typed};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records};
-use crate::delivery::lite::read_parent;
+use crate::consumers::lite_parents;
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
-use crate::kernel::levels::require_level;
 use crate::topics::topic_config::lite_parent_has_no_queues;
 
 impl super::Poll<'_> {
@@ -46,11 +46,11 @@ impl super::Poll<'_> {
 /// | Consumer group | Client | Reads |
 /// |---|---|---|
 /// | wildcard | any | all |
-/// | unbound | an ordinary consumer, or any once the group reads all | all |
+/// | unbound | an ordinary consumer | all |
 /// | bound | an ordinary consumer without a subscription | nothing: it is rejected |
 /// | any other | any | the lite topics that it subscribes to |
 pub(super) async fn reads_parent(
-    kernel: &Kernel,
+    kernel: &Arc<Kernel>,
     group: &ConsumerGroupView,
     topic: &TopicView,
     client: ClientHash,
@@ -61,9 +61,8 @@ pub(super) async fn reads_parent(
     if is_ordinary && request.options.with_details {
         return Err(lite_parent_has_no_queues(topic).into());
     }
-    let (is_bound, is_recorded) =
-        (!state.group_attributes(group.id).bind_topic.is_empty(), state.reads_parent(group.id, topic.id));
-    let reads = state.group_options(group.id).is_wildcard || (!is_bound && (is_ordinary || is_recorded));
+    let is_unbound = state.group_attributes(group.id).bind_topic.is_empty();
+    let reads = state.group_options(group.id).is_wildcard || (is_unbound && is_ordinary);
     if !reads && is_ordinary && state.lite_subscriptions(group.id, client, 0).1 == 0 {
         let why = format!(
             "consumer group {} subscribes to lite topics of {} by name; use a lite consumer, another consumer group, \
@@ -72,9 +71,15 @@ pub(super) async fn reads_parent(
         );
         return Err(Refused::new(Code::IllegalConsumerGroup, why).into());
     }
-    if reads && !is_recorded {
-        require_level(kernel, features::LITE_POSITIONS, "reading all lite topics of a parent")?;
-        read_parent(kernel, group.id, topic, true).await?;
+    if reads && request.filter != Filter::All {
+        let why = format!(
+            "topic {} has the type LITE, so its messages cannot be filtered; subscribe with *",
+            topic.name
+        );
+        return Err(Refused::new(Code::IllegalFilterExpression, why).into());
+    }
+    if reads {
+        lite_parents::begin(kernel, group.id, topic).await?;
     }
     Ok(reads)
 }

@@ -64,7 +64,7 @@ pub async fn set(
         let remark = format!("retryMaxTimes is {}; it must be 0 or more", asked.retry_max_times);
         Refusal::new(response::MESSAGE_ILLEGAL, remark)
     })?;
-    let attributes = GroupChanges::new(&admin, attribute_changes(&asked)?).await?;
+    let attributes = GroupChanges::new(&admin, &asked.group_name, attribute_changes(&asked)?).await?;
     let own = &context.by_this_node();
     let mut present = front.edge().consumer().group_options(group, own, &asked.group_name).await?;
     let options =

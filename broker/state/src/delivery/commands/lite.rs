@@ -20,13 +20,14 @@
 //! `SeekLite`: as `SyncLite`; the starts also move a consumer group that has read the lite topic before, and then
 //! start 4 counts from its position.
 //!
-//! `ReadLiteParent`: consumer group u32, parent topic u32, reads u8.
+//! `ReadLiteParent`: consumer group u32, parent topic u32, reads u8, list of (lite queue u32, offset u64).
 //! `ExpireLite`: parent topic u32, list of lite queues u32.
 //! `SuspendDelivery`: as `ChangeInvisible`; the next delivery does not count as another attempt.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::limits::LITE_SUBSCRIPTIONS_PER_CLIENT;
+use ledgermq_common::{QueueId, QueueOffset};
 
 use crate::encoding::encoded::{Encoded, encoded_fields, numbered_names};
 use crate::encoding::header::{Body, CommandError, HEADER_BYTES, Kind, put_header};
@@ -199,11 +200,13 @@ pub struct SyncLite {
 }
 
 /// Makes a consumer group read all lite topics of a parent, or ends that. Its progress stays.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadLiteParent {
     pub consumer_group: ConsumerGroupId,
     pub topic: TopicId,
     pub reads: bool,
+    /// Where it starts in these lite topics, unless it has a position there. In the others it starts at the oldest message.
+    pub starts: Vec<(QueueId, QueueOffset)>,
 }
 
 /// Removes lite topics that have been idle; apply judges each again.
@@ -238,7 +241,7 @@ impl Body for AppendLite {
 
 encoded_fields!(SetGroupAttributes { consumer_group, attributes });
 encoded_fields!(SyncLite { consumer_group, topic, client_id, version, action, lite_topics });
-encoded_fields!(ReadLiteParent { consumer_group, topic, reads });
+encoded_fields!(ReadLiteParent { consumer_group, topic, reads, starts });
 encoded_fields!(ExpireLite { topic, queues });
 
 numbered_names! { LiteAction }

@@ -189,6 +189,10 @@ impl<S: HasDelivery> State<S> {
         applied.delivery().parent_readers(topic).filter_map(name).collect()
     }
 
+    pub fn lite_queues(&self, topic: TopicId) -> Vec<QueueId> {
+        self.applied_state().kernel().lite.of_parent(topic).map(|(queue, _)| QueueId(queue)).collect()
+    }
+
     /// The lite topics in which a consumer group has a position, each with its messages.
     pub fn lite_topics_read(&self, group: ConsumerGroupId, topic: TopicId) -> Vec<(QueueId, Range<u64>)> {
         let applied = self.applied_state();
