@@ -111,6 +111,7 @@ final class GrpcSends {
     }
 
     private static void reject(Grpc client, String name, MessageType type, Consumer<SystemProperties.Builder> change) {
-        client.see(name, () -> client.send(client.message("m", type, change).setTopic(Grpc.named(client.c.topic + "-" + type))).getStatus());
+        var topic = Grpc.named(client.c.topic + "-" + type);
+        client.see(name, () -> client.send(client.message("m", type, change).setTopic(topic)).getStatus());
     }
 }
