@@ -40,6 +40,7 @@ mod pins;
 mod planning;
 mod producers;
 mod program_leader;
+mod program_references;
 mod programs;
 mod quotas;
 mod record_batches;
