@@ -10,7 +10,7 @@
 //! | Situation | Behaviour |
 //! |---|---|
 //! | an acknowledgement during an election | is held for [`ACK_TIME`], because the client never retries it |
-//! | the last attempt of a message | is reported as the attempt before it. Otherwise the client would acknowledge it unseen, and it would not become a dead letter |
+//! | the last attempt of a message older than [`CLIENT_DISCARDS_AFTER_MS`] | is reported as the attempt before it. Otherwise the client would acknowledge a failure, and the message would not become a dead letter |
 //! | the client's clock differs from the server's | the pop time uses the client's clock, because the client drops messages whose invisible time has passed |
 //! | a message cannot be encoded | it counts as an attempt, and finally becomes a dead letter |
 //! | the group consumes by offsets | code 16 with the reason; the client logs it and retries after 3 s |
@@ -60,6 +60,8 @@ use crate::{Front, topic_config};
 const ACK_TIME: Duration = Duration::from_secs(30);
 /// Of a message that is only looked for. It is given back long before.
 const LOOK_MS: i64 = 10_000;
+/// The Java client acknowledges a message whose last attempt fails this long after its born time.
+const CLIENT_DISCARDS_AFTER_MS: i64 = 4 * 60 * 60 * 1000;
 /// `initMode` of a consumer with CONSUME_FROM_FIRST_OFFSET.
 const INIT_MODE_MIN: i32 = 0;
 
@@ -94,7 +96,7 @@ pub async fn pop(
         invisible_ms: asked.invisible_ms,
         remaining: received.remaining,
         is_ordered: asked.is_ordered == Some(true),
-        failures_max: i32::try_from(settings.unwrap_or_default().max_attempts).unwrap_or(i32::MAX).max(2) - 2,
+        retries_max: i32::try_from(settings.unwrap_or_default().max_attempts).unwrap_or(i32::MAX).max(1) - 1,
     };
     let is_any = !received.messages.is_empty();
     let (answer, body) = handed.write(received.messages);
@@ -256,8 +258,8 @@ struct Handed<'a> {
     invisible_ms: i64,
     remaining: u64,
     is_ordered: bool,
-    /// More than that are not told.
-    failures_max: i32,
+    /// The `reconsumeTimes` of the last attempt.
+    retries_max: i32,
 }
 
 impl Handed<'_> {
@@ -304,7 +306,10 @@ impl Handed<'_> {
         if record.reconsume_times > 0 && !self.is_ordered {
             record.properties.set(Properties::ORIGIN_GROUP, self.consumer_group)?;
         }
-        record.reconsume_times = record.reconsume_times.min(self.failures_max);
+        // The client ignores the result of a listener that outlasts the invisible time.
+        let age_ms = self.pop_ms.saturating_add(self.invisible_ms).saturating_sub(record.born_ms);
+        let reported_max = self.retries_max - i32::from(age_ms >= CLIENT_DISCARDS_AFTER_MS);
+        record.reconsume_times = record.reconsume_times.min(reported_max.max(0));
         let receipt = PopReceipt {
             // Of this message alone: the client puts together acknowledgements that begin alike.
             first_offset: record.queue_offset,

@@ -190,6 +190,28 @@ fn messages_are_handed_out_and_acknowledged_whoever_leads() {
 }
 
 #[test]
+fn the_last_attempt_is_reported_unless_the_client_would_discard_the_message() {
+    let (cluster, _) = start(1, |_| {});
+    let mut wire = connect(&cluster);
+    let config = format!(r#"{{"groupName":"{GROUP}","retryMaxTimes":1}}"#);
+    let set = wire.call_with(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &Nothing, config.into());
+    assert_eq!(set.code, response::SUCCESS, "{:?}", set.remark);
+    send(&mut wire, &["one"]);
+    set_mode(&mut wire, AssignmentMode::Pop);
+    let consumer = Consumer::joined(&cluster, 0, "popper");
+
+    for (age_minutes, reported) in [(230, 1), (240, 0)] {
+        let first = pop_all(&consumer, 1).remove(0);
+        change(&consumer, receipt(&first), 20);
+        let later = PopRequest { born_ms: first.born_ms + age_minutes * 60_000, ..wants(15_000) };
+        let last = pop(&consumer, &later).remove(0);
+        assert_eq!((first.reconsume_times, last.reconsume_times), (0, reported), "after {age_minutes} min");
+        assert_eq!(ack(&consumer, receipt(&last)), response::SUCCESS);
+        send(&mut wire, &[&format!("after-{age_minutes}")]);
+    }
+}
+
+#[test]
 fn a_pop_serves_its_queue_in_order_and_reports_positions_and_the_remaining_count() {
     let (cluster, _) = start(3, |_| {});
     send(&mut connect(&cluster), &["one", "two", "three"]);
