@@ -191,14 +191,14 @@ fn messages_are_handed_out_and_acknowledged_whoever_leads() {
 
 #[test]
 fn the_last_attempt_is_reported_unless_the_client_would_discard_the_message() {
-    let (cluster, _) = start(1, |_| {});
+    let (cluster, _) = start(3, |_| {});
     let mut wire = connect(&cluster);
     let config = format!(r#"{{"groupName":"{GROUP}","retryMaxTimes":1}}"#);
     let set = wire.call_with(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &Nothing, config.into());
     assert_eq!(set.code, response::SUCCESS, "{:?}", set.remark);
     send(&mut wire, &["one"]);
     set_mode(&mut wire, AssignmentMode::Pop);
-    let consumer = Consumer::joined(&cluster, 0, "popper");
+    let consumer = popping(&cluster, "popper");
 
     for (age_minutes, reported) in [(230, 1), (240, 0)] {
         let first = pop_all(&consumer, 1).remove(0);
