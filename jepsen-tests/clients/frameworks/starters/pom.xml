@@ -13,6 +13,12 @@
           <artifactId>rocketmq-spring-boot-starter</artifactId>
           <version>2.3.6</version>
         </dependency>
+        <!-- The starter's default, 5.3.2, stops waiting for a reply as soon as its request is acknowledged. -->
+        <dependency>
+          <groupId>org.apache.rocketmq</groupId>
+          <artifactId>rocketmq-client</artifactId>
+          <version>5.5.0</version>
+        </dependency>
       </dependencies>
     </profile>
     <profile>
