@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ledgermq_broker::config::{AccessMode, GroupEntry};
 use ledgermq_common::FeatureLevel;
 use ledgermq_kafka::*;
+use ledgermq_proto::admin::{GroupList, GroupRecord};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -191,8 +192,18 @@ fn lists_and_patterns_have_every_topic_while_a_broker_group_is_down() {
         (name.clone(), id, if leader == 3 { -1 } else { leader })
     }));
     assert_eq!(BTreeSet::from_iter(expected.iter().map(|of| of.2)), [-1, 1, 2].into());
+    // An import counts only if it was made with the identities of all broker groups, and a node knows them.
     eventually("a complete directory", || {
-        (cluster.nodes[0].hosted().state().group_list().imported != 0).then_some(())
+        let stored = cluster.nodes[0].hosted().state().group_list();
+        let groups = stored.groups.iter().map(|of| GroupRecord {
+            id: of.id,
+            name: of.name.clone(),
+            state: of.state.cast_signed(),
+        });
+        let list =
+            GroupList { revision: stored.revision, groups: groups.collect(), imported: stored.imported };
+        let is_settled = |node: &Node| node.at_edge(async |edge| edge.metadata().is_settled(&list));
+        cluster.nodes.iter().all(is_settled).then_some(())
     });
     cluster.nodes[2].kill();
 
