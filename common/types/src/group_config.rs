@@ -121,14 +121,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_unique_and_defaults_are_valid() {
-        for (row, Setting { key, kind, default, .. }) in SETTINGS.iter().enumerate() {
-            assert_eq!(SETTINGS.iter().position(|other| other.key == *key), Some(row), "{key}");
-            assert!(default.is_empty() || kind.accepts(default), "{key}");
-        }
-    }
-
-    #[test]
     fn a_misspelled_setting_is_rejected_and_a_label_is_not() {
         let error = validate("lite.sub.modle", "Exclusive").expect_err("misspelled");
         assert!(error.contains("lite.sub.model,"), "{error}");

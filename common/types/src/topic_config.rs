@@ -375,9 +375,11 @@ mod tests {
 
     #[test]
     fn keys_are_unique_and_defaults_are_valid() {
-        for (row, Setting { key, kind, default, .. }) in SETTINGS.iter().enumerate() {
-            assert_eq!(SETTINGS.iter().position(|other| other.key == *key), Some(row), "{key}");
-            assert!(default.is_empty() || kind.accepts(default), "{key}");
+        for table in [SETTINGS, crate::group_config::SETTINGS] {
+            for (row, Setting { key, kind, default, .. }) in table.iter().enumerate() {
+                assert_eq!(table.iter().position(|other| other.key == *key), Some(row), "{key}");
+                assert!(default.is_empty() || kind.accepts(default), "{key}");
+            }
         }
     }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledgermq_state::{CatalogId, TopicPartition};
 
-/// Members with different subscriptions may stay unbalanced after this many passes over the pools.
-const PASSES_MAX: usize = 16;
+/// Members with different subscriptions may stay unbalanced after this many iterations over the pools.
+const ITERATIONS_MAX: usize = 16;
 
 pub(super) type Target = BTreeSet<TopicPartition>;
 
@@ -72,7 +72,7 @@ pub(super) fn uniform(pools: &[Pool], before: &[&Target]) -> Vec<Target> {
     // At first, members give only what exceeds an even share, so that none has to take partitions back.
     let (total, members) = (loads.iter().sum::<usize>(), loads.len().max(1));
     let shares = [total.div_ceil(members), total / members];
-    for share in shares.into_iter().chain([0; PASSES_MAX]) {
+    for share in shares.into_iter().chain([0; ITERATIONS_MAX]) {
         let moved: usize =
             states.iter_mut().map(|(pool, held, _)| balance(&mut loads, pool, held, share)).sum();
         if moved == 0 && share == 0 {

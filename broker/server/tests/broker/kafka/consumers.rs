@@ -1,12 +1,11 @@
 //! Consumer groups whose partitions the broker assigns (KIP-848).
 
-use ledgermq_broker::config::GroupEntry;
 use ledgermq_edge::kafka::consumer_protocol::assigned_partitions;
 use ledgermq_kafka::*;
 use serde_json::Value;
 
 use super::groups::{GROUP, Member};
-use super::{Client, admin, start, start_with};
+use super::{Client, admin, start, start_with_a_group_per_node};
 use crate::support::{Node, eventually};
 
 pub(super) struct Consumer {
@@ -218,15 +217,7 @@ fn a_pattern_follows_topics_that_are_created_grown_and_deleted() {
 
 #[test]
 fn a_member_with_a_pattern_keeps_its_partitions_while_a_broker_group_is_down() {
-    let mut cluster = start_with(3, |config| {
-        let group = |id: u32| GroupEntry {
-            id,
-            name: format!("g{id}"),
-            members: vec![id.into()],
-            ..config.groups[0].clone()
-        };
-        config.groups = [1, 2, 3].map(group).into();
-    });
+    let mut cluster = start_with_a_group_per_node();
     let mut consumer = Consumer::of(&cluster.nodes[0], "reader");
     consumer.client.create("pay.eu");
     (consumer.next.subscribed_topic_names, consumer.next.subscribed_topic_regex) =

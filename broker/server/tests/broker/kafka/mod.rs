@@ -49,6 +49,19 @@ fn start(nodes: usize, groups: u32) -> Cluster {
     })
 }
 
+/// Three nodes, each the only member of its broker group.
+fn start_with_a_group_per_node() -> Cluster {
+    start_with(3, |config| {
+        let group = |id: u32| GroupEntry {
+            id,
+            name: format!("g{id}"),
+            members: vec![id.into()],
+            ..config.groups[0].clone()
+        };
+        config.groups = [1, 2, 3].map(group).into();
+    })
+}
+
 fn start_with(nodes: usize, adjust: impl Fn(&mut BrokerConfig)) -> Cluster {
     Cluster::start_with(nodes, |config| {
         open_ports(config);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ledgermq_broker::config::{AccessMode, GroupEntry};
+use ledgermq_broker::config::AccessMode;
 use ledgermq_common::FeatureLevel;
 use ledgermq_kafka::*;
 use ledgermq_proto::admin::{GroupList, GroupRecord};
@@ -15,7 +15,7 @@ use super::client::plain;
 use super::consumers::Consumer;
 use super::groups::GROUP;
 use super::transactions::Teller;
-use super::{ADMINISTRATOR, Client, admin, open_ports, start, start_with};
+use super::{ADMINISTRATOR, Client, admin, open_ports, start, start_with_a_group_per_node};
 use crate::support::{Cluster, Node, eventually};
 
 fn subscriber(node: &Node, id: &str, pattern: &str) -> Consumer {
@@ -175,15 +175,7 @@ fn transactions_are_listed_by_a_pattern_of_re2() {
 
 #[test]
 fn lists_and_patterns_have_every_topic_while_a_broker_group_is_down() {
-    let mut cluster = start_with(3, |config| {
-        let group = |id: u32| GroupEntry {
-            id,
-            name: format!("g{id}"),
-            members: vec![id.into()],
-            ..config.groups[0].clone()
-        };
-        config.groups = [1, 2, 3].map(group).into();
-    });
+    let mut cluster = start_with_a_group_per_node();
     let client = &mut Client::of(&cluster.nodes[0]);
     let names = Vec::from_iter((0..10).map(|number| format!("pay-{number}")));
     let expected = Vec::from_iter(names.iter().map(|name| {

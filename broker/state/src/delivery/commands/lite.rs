@@ -79,9 +79,9 @@ pub struct GroupAttributes {
     /// A lite topic has one reader; the newest takes it over.
     pub exclusive: bool,
     pub client_quota: u32,
-    /// A reader that takes a lite topic over begins anew.
+    /// A reader that takes a lite topic over restarts at its oldest message.
     pub reset_when_taken_over: bool,
-    /// The group begins anew once its last reader has unsubscribed.
+    /// The group restarts at the oldest message once its last reader has unsubscribed.
     pub reset_on_unsubscribe: bool,
 }
 
