@@ -179,7 +179,7 @@ fn attributes(plan: &mut Plan, name: &str, config: &GroupConfig) -> Values {
         .and_modify(|value| *value = true.to_string());
     attributes.retain(|key, value| {
         let reason = match group_config::validate(key, value) {
-            Ok(Some(_)) if group_config::is_attribute(key) => return true,
+            Ok(_) if group_config::is_attribute(key) => return true,
             Ok(_) => "LedgerMQ has no such attribute".to_owned(),
             Err(reason) => reason,
         };

@@ -217,3 +217,15 @@ fn what_is_no_file_of_rocketmq_is_refused_by_name() {
     std::fs::write(&other, "{\"topicConfigTable\": {\"t\": {\"perm\": \"x\"}}}").expect("written");
     assert!(refusal(&other).contains("line 1"), "{}", refusal(&other));
 }
+
+#[test]
+fn the_labels_of_a_group_are_imported_and_a_misspelled_setting_is_listed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("subscriptionGroup.json");
+    let groups =
+        r#"{"subscriptionGroupTable":{"billing":{"attributes":{"owner":"payments","max.foo":"1"}}}}"#;
+    std::fs::write(&file, groups).expect("written");
+    let plan = Plan::of(&read_all(&file).expect("settings"));
+    assert_eq!(plan.groups[0].attributes, [("owner".to_owned(), "payments".to_owned())].into());
+    assert_lists(&plan, &["max.foo of consumer group billing"]);
+}
