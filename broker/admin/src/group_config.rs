@@ -24,7 +24,11 @@ impl GroupChanges {
     /// Also rejects a setting that a broker group could not act on yet, so that no part of the change is made.
     pub async fn new(cluster: &Cluster, name: &str, mut changes: Values) -> Result<Self> {
         for (key, value) in &changes {
-            let setting = validate(key, value).map_err(Error::invalid_argument)?;
+            let setting = match validate(key, value) {
+                Ok(setting) => setting,
+                Err(_) if is_stored_without_effect(cluster, name, key, value).await? => None,
+                Err(why) => return Err(Error::invalid_argument(why)),
+            };
             if let Some(Setting { effect: Effect::Enforced(level), default, .. }) = setting
                 && *level >= features::GROUP_STARTS
                 && !["", *default].contains(&value.as_str())
@@ -92,8 +96,9 @@ impl GroupChanges {
         options.start_ms = self.value(&START_TIME).unwrap_or(options.start_ms);
         options.is_wildcard = self.value(&LITE_WILDCARD).unwrap_or(options.is_wildcard);
         let mut attributes = options.attributes();
-        for (key, value) in self.0.iter().filter(|(key, _)| is_attribute(key)) {
-            match value.is_empty() {
+        for (key, value) in &self.0 {
+            // An earlier release may have stored the key of a field among the attributes.
+            match value.is_empty() || !is_attribute(key) {
                 true => attributes.remove(key),
                 false => attributes.insert(key.clone(), value.clone()),
             };
@@ -101,6 +106,30 @@ impl GroupChanges {
         options.set_attributes(attributes);
         options
     }
+}
+
+/// An earlier release stored any attribute, and tools send back what they have read.
+async fn is_stored_without_effect(cluster: &Cluster, name: &str, key: &str, value: &str) -> Result<bool> {
+    if table::named(key).is_some_and(|setting| matches!(setting.effect, Effect::Enforced(_))) {
+        return Ok(false);
+    }
+    for group in cluster.groups()? {
+        if options_in(cluster, &group, name)
+            .await?
+            .attributes()
+            .get(key)
+            .is_some_and(|stored| stored == value)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The key of an inactive `KEY=VALUE` whose value would be rejected if it were set again.
+pub fn invalid_key(setting: &str) -> Option<&str> {
+    let (key, value) = setting.split_once('=')?;
+    validate(key, value).is_err().then_some(key)
 }
 
 /// A running group may lack a position in some broker groups, where a later start would skip a part of its backlog.

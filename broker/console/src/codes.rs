@@ -242,9 +242,16 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "主题 {topic} 的 {detail} 设置于该功能生效之前，目前未启用。",
             "如需按它删除消息，请在特性级别 4 下执行 `ledgermq admin topic set {topic_word} {detail}`。"
         ),
-        Problem::GroupSettingInactive => texts!(
-            "消费者组 {consumer_group} 的 {detail} 设置于该功能生效之前，目前未启用。",
-            "如需启用，请执行 `ledgermq admin group set {group_word} {detail}`；如需删除，请省略等号后的值。"
+        Problem::GroupSettingInactive => (
+            format!("消费者组 {consumer_group} 的 {detail} 设置于该功能生效之前，目前未启用。"),
+            match ledgermq_admin::group_config::invalid_key(detail) {
+                Some(key) => format!(
+                    "该值无效。请设置有效值，或执行 `ledgermq admin group set {group_word} {key}=` 将其删除。"
+                ),
+                None => format!(
+                    "如需启用，请执行 `ledgermq admin group set {group_word} {detail}`；如需删除，请省略等号后的值。"
+                ),
+            },
         ),
         Problem::UpgradePending => texts!(
             "Broker 组 {group} 的所有成员都已支持特性级别 {count}，但尚未启用。",

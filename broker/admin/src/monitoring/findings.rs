@@ -282,9 +282,14 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::GroupSettingInactive => (
             format!("Consumer group {consumer_group} has {detail}, which was set while it had no effect, and stays inactive."),
-            format!(
-                "To have it take effect, run `ledgermq admin group set {group_argument} {detail}`. To remove it, omit the value."
-            ),
+            match crate::group_config::invalid_key(detail) {
+                Some(key) => format!(
+                    "The value is invalid. Set a valid one, or remove it with `ledgermq admin group set {group_argument} {key}=`."
+                ),
+                None => format!(
+                    "To have it take effect, run `ledgermq admin group set {group_argument} {detail}`. To remove it, omit the value."
+                ),
+            },
         ),
         Problem::UpgradePending => (
             format!("All members of broker group {group} support feature level {count}, which is not enabled yet."),
