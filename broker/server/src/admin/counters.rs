@@ -3,19 +3,20 @@
 //! | Counter | Source |
 //! |---|---|
 //! | stored | the store times of the messages: equal on all replicas, also after a restart |
-//! | consumed | the difference between two samples of the group's progress; a restart resets it |
+//! | consumed | the difference between two samples of the group's progress, or from its presumed start; a restart resets it |
 //! | bytes | the count times the mean size of the latest records |
 //!
 //! As in RocketMQ, 7 samples are kept 10 seconds apart, 7 are kept 10 minutes apart, and 25 an hour apart.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use ledgermq_admin::node::{Count, Counter};
 use ledgermq_common::QueueId;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::retry_topic;
-use ledgermq_state::{Isolation, TopicView};
+use ledgermq_state::{ConsumerGroupId, GroupMode, Isolation, TopicView};
 use tokio::time::Instant;
 
 use crate::execution::HostedGroup;
@@ -28,14 +29,25 @@ const WINDOWS_MS: [u64; 3] = [MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS];
 /// The records per queue that estimate the message size.
 const SIZE_SAMPLES: u32 = 16;
 
+/// Pairs of a consumer group and a topic whose progress is summed.
+pub const CONSUMPTIONS_MAX: usize = 10_000;
+
 /// Topic and consumer group.
 pub type Consumption = (String, String);
 
-/// The consumed messages at each sample.
+/// The consumed messages at each sample, and the time of the last sample.
 #[derive(Debug, Clone, Default)]
-pub struct History(BTreeMap<Consumption, [VecDeque<(Instant, u64)>; 3]>);
+pub struct History(BTreeMap<Consumption, [VecDeque<(Instant, u64)>; 3]>, Option<Instant>);
 
 impl History {
+    /// Gives each consumption that has begun since the last sample its start as a first sample.
+    pub fn begin(&mut self, starts: Vec<(Consumption, u64)>) {
+        let Some(at) = self.1 else { return };
+        for (consumption, start) in starts {
+            self.0.insert(consumption, std::array::from_fn(|_| VecDeque::from([(at, start)])));
+        }
+    }
+
     /// Drops the history of deleted consumer groups and topics.
     pub fn add(&mut self, now: Instant, consumed: impl Iterator<Item = (Consumption, u64)>) {
         let mut before = std::mem::take(&mut self.0);
@@ -51,6 +63,7 @@ impl History {
             }
             self.0.insert(consumption, samples);
         }
+        self.1 = Some(now);
     }
 
     /// Over each window, or over the part of it that has samples.
@@ -76,8 +89,17 @@ pub fn read(
     let stored = |topic: &TopicView| stored_within(hosted, topic, now);
     let consumed = |topic: &str, consumer_group: &str| {
         let (topic, group) = (state.topic(topic)?, state.consumer_group(consumer_group)?);
-        let consumed = ever_stored(hosted, &topic).saturating_sub(state.lag(group.id, topic.id).ready);
-        Some(history.since(&(topic.name, group.name), Instant::now(), consumed))
+        let consumed =
+            ever_offered(hosted, group.id, &topic).saturating_sub(state.lag(group.id, topic.id).ready);
+        let consumption = (topic.name, group.name);
+        if history.0.contains_key(&consumption) || history.0.len() >= CONSUMPTIONS_MAX {
+            return Some(history.since(&consumption, Instant::now(), consumed));
+        }
+        let mut begun = History(BTreeMap::new(), history.1);
+        if state.subscribed_topics(group.id).contains(&topic.id) {
+            begun.begin(starts(hosted, history, now, [&consumption].into_iter()));
+        }
+        Some(begun.since(&consumption, Instant::now(), consumed))
     };
     let scaled = |counts, topic: &str, in_bytes: bool| {
         Some(if in_bytes { times(counts, mean_bytes(hosted, &state.topic(topic)?)) } else { counts })
@@ -114,20 +136,57 @@ fn times(counted: [Count; 3], bytes: f64) -> [Count; 3] {
     counted.map(|of| Count { sum: (of.sum as f64 * bytes) as u64, per_s: of.per_s * bytes })
 }
 
-pub fn ever_stored(hosted: &HostedGroup, topic: &TopicView) -> u64 {
-    let ranges = hosted.state().queue_ranges(topic.id).unwrap_or_default();
-    ranges.iter().map(|range| range.end).sum()
+/// The messages ever stored in the queues and lite topics that a consumer group reads.
+pub fn ever_offered(hosted: &HostedGroup, group: ConsumerGroupId, topic: &TopicView) -> u64 {
+    queues_read(hosted, group, topic).map(|(_, range)| range.end).sum()
+}
+
+/// Where the consumptions started that `history` lacks. A group that consumes by leases starts at the oldest message or
+/// at its start time. Any other chooses its start, so only the messages stored since the last sample count for it.
+pub fn starts<'a>(
+    hosted: &HostedGroup,
+    history: &History,
+    now: UnixMillis,
+    consumptions: impl Iterator<Item = &'a Consumption>,
+) -> Vec<(Consumption, u64)> {
+    let (state, Some(sampled)) = (hosted.state(), history.1) else { return Vec::new() };
+    let sampled = UnixMillis(now.get().saturating_sub(sampled.elapsed().as_millis() as u64 + 1));
+    let start = |consumption: &Consumption| {
+        let (topic, group) = (state.topic(&consumption.0)?, state.consumer_group(&consumption.1)?.id);
+        let since = if state.group_mode(group) == GroupMode::Leases {
+            state.group_start(group)
+        } else {
+            Some(sampled)
+        };
+        let first = |(queue, range): (QueueId, Range<u64>)| {
+            since.and_then(|since| state.offset_at(topic.id, queue, since)).map_or(range.start, |at| at.get())
+        };
+        Some((consumption.clone(), queues_read(hosted, group, &topic).map(first).sum()))
+    };
+    consumptions.filter(|of| !history.0.contains_key(*of)).filter_map(start).collect()
+}
+
+fn queues(hosted: &HostedGroup, topic: &TopicView) -> impl Iterator<Item = (QueueId, Range<u64>)> {
+    (0u32..).map(QueueId).zip(hosted.state().queue_ranges(topic.id).unwrap_or_default())
+}
+
+fn queues_read(
+    hosted: &HostedGroup,
+    group: ConsumerGroupId,
+    topic: &TopicView,
+) -> impl Iterator<Item = (QueueId, Range<u64>)> {
+    queues(hosted, topic).chain(hosted.state().lite_topics_read(group, topic.id))
 }
 
 fn stored_within(hosted: &HostedGroup, topic: &TopicView, now: UnixMillis) -> [Count; 3] {
-    let ranges = hosted.state().queue_ranges(topic.id).unwrap_or_default();
     WINDOWS_MS.map(|window_ms| {
         let since = UnixMillis(now.get().saturating_sub(window_ms));
-        let of_queue = |(queue, range): (u32, &std::ops::Range<u64>)| {
-            let first = hosted.state().offset_at(topic.id, QueueId(queue), since)?;
+        let of_queue = |(queue, range): (QueueId, Range<u64>)| {
+            let first = hosted.state().offset_at(topic.id, queue, since)?;
             Some(range.end.saturating_sub(first.get()))
         };
-        let sum: u64 = (0u32..).zip(&ranges).filter_map(of_queue).sum();
+        let lite_topics = hosted.state().lite_topics_used_since(topic.id, since);
+        let sum: u64 = queues(hosted, topic).chain(lite_topics).filter_map(of_queue).sum();
         Count { sum, per_s: sum as f64 * 1000.0 / window_ms as f64 }
     })
 }

@@ -13,14 +13,12 @@ use ledgermq_common::{GroupName, QueueId, QueueOffset};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::counters::{self, Consumption, History};
+use super::counters::{self, CONSUMPTIONS_MAX, Consumption, History};
 use crate::execution::HostedGroup;
 use crate::node::Node;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_MAX: usize = 61;
-/// Pairs of a consumer group and a topic whose progress is summed.
-const CONSUMPTIONS_MAX: usize = 10_000;
 /// Queues that are searched for the first message of a day.
 const QUEUES_MAX: usize = 10_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -65,11 +63,17 @@ impl Sampler {
         loop {
             for hosted in self.node.hosted_groups() {
                 let of_group = Arc::clone(&hosted);
-                let Ok((totals, consumed)) = tokio::task::spawn_blocking(move || sample(&of_group)).await
-                else {
-                    return;
-                };
+                let history = self.with(hosted.name(), |samples| Arc::clone(&samples.history));
+                let now = self.node.clock().now();
+                let sampled = tokio::task::spawn_blocking(move || {
+                    let (totals, consumed) = sample(&of_group);
+                    let starts =
+                        counters::starts(&of_group, &history, now, consumed.iter().map(|(of, _)| of));
+                    (totals, consumed, starts)
+                });
+                let Ok((totals, consumed, starts)) = sampled.await else { return };
                 self.with(hosted.name(), |samples| {
+                    Arc::make_mut(&mut samples.history).begin(starts);
                     Arc::make_mut(&mut samples.history).add(totals.at, consumed.into_iter());
                     samples.totals.push_front(totals);
                     samples.totals.truncate(SAMPLES_MAX);
@@ -129,7 +133,8 @@ impl Sampler {
 fn sample(hosted: &HostedGroup) -> (Totals, Vec<(Consumption, u64)>) {
     let state = hosted.state();
     let each = hosted.consumptions(CONSUMPTIONS_MAX).into_iter().map(|of| {
-        let stored = state.topic(&of.topic).map_or(0, |topic| counters::ever_stored(hosted, &topic));
+        let named = state.consumer_group(&of.consumer_group).zip(state.topic(&of.topic));
+        let stored = named.map_or(0, |(group, topic)| counters::ever_offered(hosted, group.id, &topic));
         let consumed = stored.saturating_sub(of.ready);
         ((of.topic, of.consumer_group), consumed)
     });

@@ -193,6 +193,13 @@ impl<S: HasDelivery> State<S> {
         self.applied_state().kernel().lite.of_parent(topic).map(|(queue, _)| QueueId(queue)).collect()
     }
 
+    /// The lite topics that may have a message stored at `since` or later, each with its messages.
+    pub fn lite_topics_used_since(&self, topic: TopicId, since: UnixMillis) -> Vec<(QueueId, Range<u64>)> {
+        let applied = self.applied_state();
+        let used = applied.kernel().lite.of_parent(topic).filter(|(_, lite)| lite.used_at >= since);
+        used.map(|(queue, lite)| (QueueId(queue), lite.range.min..lite.range.max)).collect()
+    }
+
     /// The lite topics in which a consumer group has a position, each with its messages.
     pub fn lite_topics_read(&self, group: ConsumerGroupId, topic: TopicId) -> Vec<(QueueId, Range<u64>)> {
         let applied = self.applied_state();
