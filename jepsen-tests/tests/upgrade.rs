@@ -175,6 +175,22 @@ async fn a_search_through_nodes_of_both_releases_finds_every_match_or_counts_wha
     bed.passed().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_in_lite_topics_is_rejected_while_the_previous_release_leads() -> Result<()> {
+    let (old, [of_new, of_old, _]) = (released::binary(released::FIFTH)?, NODES);
+    let mut bed = Bed::stable(|plan| plan.binaries = [(of_old, old)].into()).await?;
+    let (group, _) = bed.cluster.group_and_term(1).await?;
+    bed.cluster.transfer(&group, of_old).await?;
+    let point = bed.cluster.access_point(of_new)?;
+    bed.admin_at(&point, &["topic", "create", "rooms", "--type", "lite"])?;
+    bed.admin_at(&point, &["topic", "create", "orders"])?;
+    let reset = |topic| bed.admin_at(&point, &["group", "reset", "agents", topic, "--to", "beginning"]);
+    reset("orders")?;
+    let error = reset("rooms").err().context("the reset has succeeded")?.to_string();
+    ensure!(error.contains("a reset in lite topics needs feature level 5"), "{error}");
+    bed.passed().await
+}
+
 /// From the old binary to the new one and back, node by node, while the unmodified SDK sends and receives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_rolled_to_this_release_and_back_without_a_failed_send() -> Result<()> {

@@ -28,7 +28,7 @@ pub async fn reset_offsets(
     if request.reset_id == 0 {
         request.reset_id = new_reset_id();
     }
-    let groups = groups_to_reset(cluster, &request)?;
+    let groups = groups_to_reset(cluster, &request).await?;
     let parts: Vec<wire::ResetOffsetsResponse> =
         cluster.operate_on_hosts(&groups, Operation::ResetOffsets(request.clone())).await?;
     // The generations of a FIFO topic must drain again everywhere. This comes last, because a broker group may
@@ -51,6 +51,10 @@ impl Change {
     ) -> Result<Vec<(u32, u64)>> {
         let queues = self.queues(group, topic).await?;
         let topic = topic_name(topic)?;
+        self.edge()
+            .consumer()
+            .check_lite_reset(&self.context().by_this_node(), group.as_str(), &topic)
+            .await?;
         let consumer_group = rocketmq_names::consumer_group(consumer_group)
             .map_err(|error| Error::invalid_argument(error.to_string()))?;
         let reset = wire::ResetOffsetsRequest {
@@ -78,7 +82,12 @@ fn new_reset_id() -> u64 {
     rand::rng().random_range(1..=u64::MAX)
 }
 
-fn groups_to_reset(cluster: &Cluster, request: &wire::ResetOffsetsRequest) -> Result<Vec<GroupName>> {
+async fn groups_to_reset(cluster: &Cluster, request: &wire::ResetOffsetsRequest) -> Result<Vec<GroupName>> {
+    // The leaders reject an invalid name.
+    if let Ok(topic) = topic_name(&request.topic) {
+        let broker = if let Some(To::Place(place)) = &request.to { place.group.as_str() } else { "" };
+        cluster.edge().consumer().check_lite_reset(&cluster.context().by_this_node(), broker, &topic).await?;
+    }
     match &request.to {
         Some(To::Place(place)) => Ok(vec![cluster.group(&place.group)?]),
         Some(_) => cluster.groups(),
@@ -94,7 +103,7 @@ pub async fn preview_reset(
         return positions::preview(cluster, &group, &request).await;
     }
     check_consumer_group(cluster, &request.consumer_group).await?;
-    let groups = groups_to_reset(cluster, &request)?;
+    let groups = groups_to_reset(cluster, &request).await?;
     let parts: Vec<wire::ResetPreview> =
         cluster.operate_on_hosts(&groups, Operation::PreviewReset(request)).await?;
     Ok(wire::ResetPreview {

@@ -14,6 +14,7 @@ mod joining;
 mod latest;
 mod lite;
 pub mod offsets;
+mod parents;
 pub mod receipts;
 pub mod receive;
 

@@ -2,7 +2,8 @@
 //!
 //! | Condition | Answer |
 //! |---|---|
-//! | the topic is not of type LITE, or the consumer group is bound to another topic | BAD_REQUEST |
+//! | the topic is not of type LITE | BAD_REQUEST |
+//! | the consumer group is bound to another topic | ILLEGAL_TOPIC |
 //! | one more lite topic than [`LITE_TOPICS_MAX`](ledgermq_common::limits::LITE_TOPICS_MAX) | LITE_TOPIC_QUOTA_EXCEEDED |
 //! | more subscriptions than the client or the broker group may have | LITE_SUBSCRIPTION_QUOTA_EXCEEDED |
 //! | a wildcard group subscribes by name | BAD_REQUEST |

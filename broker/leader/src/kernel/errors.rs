@@ -68,7 +68,8 @@ pub(crate) fn refused(refusal: Refusal, topic: &str) -> Refused {
             AccessRefusal::UnknownRole | AccessRefusal::NoSuchRoleRule | AccessRefusal::NoSuchMember,
         ) => Refused::new(Code::NotFound, refusal.to_string()),
         Refusal::Role(_) => Refused::new(Code::PreconditionFailed, refusal.to_string()),
-        Refusal::NotLite | Refusal::LiteBinding => Refused::new(Code::BadRequest, refusal.to_string()),
+        Refusal::NotLite => Refused::new(Code::BadRequest, refusal.to_string()),
+        Refusal::LiteBinding => Refused::new(Code::IllegalTopic, refusal.to_string()),
         Refusal::LiteTopics => Refused::new(Code::LiteTopicQuotaExceeded, refusal.to_string()),
         Refusal::LiteClientQuota | Refusal::LiteSubscriptions => {
             Refused::new(Code::LiteSubscriptionQuotaExceeded, refusal.to_string())

@@ -45,9 +45,9 @@ use crate::kernel::long_poll::{self, LongPoll};
 use crate::kernel::records::{message_bytes, read_record};
 use crate::topics::topic_config;
 
-/// Bodies of one answer together; a single message may be larger.
 /// Only lite topics are that many. Eight entries move all that a broker group can have.
 const QUEUES_PER_RESET_MAX: usize = 262_144;
+/// Bodies of one answer together; a single message may be larger.
 const PULL_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Entries looked at for one answer.
 const PULL_SCAN_ENTRIES_MAX: u32 = 4_096;
@@ -393,6 +393,10 @@ fn targets(
     to: ResetTo,
 ) -> Result<Vec<(QueueId, QueueOffset, Range<u64>)>, Refused> {
     let ranges = kernel.state.queue_ranges(topic.id).ok_or_else(|| topic_not_found(&topic.name))?;
+    let is_parent = topic.settings.message_type == ledgermq_state::MessageType::Lite;
+    if is_parent && matches!(to, ResetTo::Offset(queue, _) if (queue.get() as usize) < ranges.len()) {
+        return Err(Refused::no_offsets_in_parent(&topic.name));
+    }
     let mut queues = Vec::new();
     for (queue, range) in (0u32..).map(QueueId).zip(ranges) {
         let offset = match to {

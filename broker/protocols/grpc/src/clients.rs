@@ -14,6 +14,7 @@ use ledgermq_proto::rocketmq::{
     NotifyClientTerminationResponse, Resource,
 };
 
+use crate::settings::is_lite;
 use crate::{Front, validate};
 
 /// Some SDKs omit from their requests what their settings say, and some read a response differently when they are push
@@ -23,6 +24,8 @@ pub(crate) struct ConsumerSettings {
     pub is_push: bool,
     /// Its settings name a type of consumer that cannot subscribe to lite topics.
     pub is_ordinary: bool,
+    /// It has said that it is a lite consumer, or has subscribed to lite topics.
+    pub is_lite: bool,
     /// The duration of its long polls.
     pub await_duration: Option<Duration>,
 }
@@ -30,6 +33,10 @@ pub(crate) struct ConsumerSettings {
 impl Front {
     pub(crate) fn consumer_settings(&self, context: &CallContext) -> ConsumerSettings {
         self.edge.sessions().attached(&context.client_id).unwrap_or_default()
+    }
+
+    pub(crate) fn note_lite_consumer(&self, context: &CallContext) {
+        self.edge.sessions().attach(context, |settings: &mut ConsumerSettings| settings.is_lite = true);
     }
 
     /// Records a heartbeat or settings. A heartbeat has no `await_duration`, and keeps the known one.
@@ -44,6 +51,7 @@ impl Front {
         }
         self.edge.sessions().attach(context, |settings: &mut ConsumerSettings| {
             settings.is_push = is_push(client_type);
+            settings.is_lite |= is_lite(client_type);
             settings.await_duration = await_duration.or(settings.await_duration);
         });
     }

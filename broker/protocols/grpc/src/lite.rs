@@ -32,6 +32,7 @@ impl Front {
         let moves = action == LiteAction::Add && start != LiteStart::Resume;
         let sync = SyncLite { consumer_group, topic, action, lite_topics, version, start, moves };
         self.edge.consumer().sync_lite(&context, sync).await?;
+        self.note_lite_consumer(&context);
         Ok(SyncLiteSubscriptionResponse { status: Some(ok()) })
     }
 }

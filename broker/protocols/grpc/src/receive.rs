@@ -89,9 +89,29 @@ impl Front {
         reader: Reader<'_>,
     ) -> Result<(Received, HeaderMap, Charge), Refused> {
         let (receive, broker) = (self.read_receive(context, request, began)?, broker_of(request));
+        self.check_reader(context, broker, &receive).await?;
         let (received, charge) = self.edge.consumer().receive(context, broker, receive, reader).await?;
         let trailers = self.receive_trailers(&received, broker);
         Ok((received, trailers, charge))
+    }
+
+    /// Rejects a client that would wait in vain for the messages of a parent of lite topics.
+    async fn check_reader(
+        &self,
+        context: &CallContext,
+        broker: &str,
+        receive: &ReceiveRequest,
+    ) -> Result<(), Refused> {
+        let consumer = self.edge.consumer();
+        if receive.options.is_ordinary {
+            return consumer.check_ordinary_reader(context, broker, receive).await;
+        }
+        let may_subscribe = context.language.subscribes_to_lite_topics_as_simple_consumer()
+            || self.consumer_settings(context).is_lite;
+        if !may_subscribe && consumer.check_unidentified_reader(context, broker, receive).await? {
+            self.note_lite_consumer(context);
+        }
+        Ok(())
     }
 
     /// Validates a receive.

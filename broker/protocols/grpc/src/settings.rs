@@ -11,7 +11,7 @@
 //! | `metric.on` false | no collector is configured |
 //! | a half-close is answered with OK trailers | an error there ends a Node process |
 //! | lite push consumers get `fifo` | the order of a lite topic would end at the SDK's threads |
-//! | lite clients: `lite_subscription_quota`, `max_lite_topic_size` | SDKs start with a quota of 0 |
+//! | consumers get `lite_subscription_quota`, `max_lite_topic_size` | SDKs start with a quota of 0 |
 //! | writing never waits | Python stops reading after the first reply |
 //! | serving any other RPC needs no stream | streams stay away for minutes, in C# for good |
 //!
@@ -225,12 +225,10 @@ impl Front {
                 let longest = Duration::from_millis(LONG_POLLING_MS_MAX);
                 let polling = if is_push(client_type) { PUSH_POLLING } else { asked.unwrap_or(longest) };
                 subscription.long_polling_timeout = Some(proto_duration(polling.min(longest)));
-                if is_lite(client_type) {
-                    subscription.lite_subscription_quota =
-                        Some(i32::try_from(description.lite_quota).unwrap_or(i32::MAX));
-                    subscription.max_lite_topic_size =
-                        Some(i32::try_from(LITE_TOPIC_BYTES_MAX).unwrap_or(i32::MAX));
-                }
+                subscription.lite_subscription_quota =
+                    Some(i32::try_from(description.lite_quota).unwrap_or(i32::MAX));
+                subscription.max_lite_topic_size =
+                    Some(i32::try_from(LITE_TOPIC_BYTES_MAX).unwrap_or(i32::MAX));
                 settings.backoff_policy = Some(consumer_backoff(context.language, &description));
             }
         }
@@ -326,7 +324,7 @@ impl ToldAgain {
     }
 }
 
-fn is_lite(client_type: ClientType) -> bool {
+pub(crate) fn is_lite(client_type: ClientType) -> bool {
     matches!(client_type, ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer)
 }
 

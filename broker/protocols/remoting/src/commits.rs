@@ -14,12 +14,12 @@
 //! |---|---|
 //! | UPDATE_CONSUMER_OFFSET of a consumer | counts in either direction, unless it is from before a reset |
 //! | the same on a closed connection | does not take back what another connection has committed since |
-//! | the same of a tool (`cloneGroupOffset`, `resetOffsetByTimeOld`) | is a reset for the group's consumers |
+//! | the same of a tool (`cloneGroupOffset`, `resetOffsetByTimeOld`) | is a reset for the group's consumers; rejected in a parent of lite topics |
 //! | within a pull | raises the offset, once a second for each queue |
 
 use std::time::Duration;
 
-use ledgermq_common::{ConsumerGroupName, GroupName, QueueOffset};
+use ledgermq_common::{ConsumerGroupName, GroupName, QueueOffset, TopicName};
 use ledgermq_edge::request::{CallContext, CommittedOffset, OffsetQuery, OffsetUpdate, Refused};
 use ledgermq_edge::sessions::{Event, Sink as _};
 use ledgermq_remoting::bodies::{ConsumeType, MessageModel};
@@ -121,6 +121,20 @@ pub async fn commit(
     Ok(request.answer(response::SUCCESS))
 }
 
+/// Rejects a parent of lite topics, in whose queues an offset has no effect.
+pub(crate) async fn check_has_offsets(
+    front: &Front,
+    group: &GroupName,
+    context: &CallContext,
+    topic: &str,
+) -> Result<(), Refused> {
+    let Ok(name) = TopicName::parse(topic) else { return Ok(()) };
+    match front.edge().consumer().is_lite_parent(&context.by_this_node(), group.as_str(), &name).await {
+        true => Err(Refused::no_offsets_in_parent(topic)),
+        false => Ok(()),
+    }
+}
+
 /// Whether the commit of a tool is done. An offset outside the queue is left to the commit, which rejects it.
 async fn reset_for_tool(
     front: &Front,
@@ -131,6 +145,7 @@ async fn reset_for_tool(
 ) -> Result<bool, Refusal> {
     let edge = front.edge();
     let stored = edge.consumer().committed(context, key.1.clone(), key.0.clone()).await?.offset;
+    check_has_offsets(front, &key.1.group, context, key.1.topic.as_str()).await?;
     if stored == Some(offset) {
         return Ok(true);
     }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use ledgermq_common::clock::{Clock as _, SystemClock};
 use ledgermq_common::group_options::GroupOptions;
-use ledgermq_proto::admin::{ConfigureConsumerGroupRequest, ConsumerGroupConfig};
+use ledgermq_proto::admin::{ConfigureConsumerGroupRequest, ConsumerGroupConfig, CreateTopicRequest};
 use ledgermq_proto::rocketmq::{Code, LiteSubscriptionAction, MessageType};
-use ledgermq_remoting::bodies::{Body as _, GroupConfig};
+use ledgermq_remoting::bodies::{Body as _, Counters, GroupConfig};
 use ledgermq_remoting::codes::{request, response};
 use ledgermq_remoting::frame::Frame;
-use ledgermq_remoting::headers::{GroupRequest, ProgressRequest};
-use ledgermq_state::{Command, SetGroupOptions};
+use ledgermq_remoting::headers::{
+    CloneRequest, CommitOffsetRequest, CounterRequest, GroupRequest, ProgressRequest, ResetRequest,
+};
+use ledgermq_state::{Command, ConsumerGroupId, SetGroupOptions};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -22,7 +24,7 @@ use crate::lite::{self, drain, lite, sync_for};
 use crate::remoting::{Nothing, Wire};
 use crate::remoting_messages::connect;
 use crate::support::client::{Receive, handle, id, message, system};
-use crate::support::{Client, Cluster, admin, eventually, stop};
+use crate::support::{Client, Cluster, Node, admin, eventually, stop};
 
 async fn configure(
     cluster: &Cluster,
@@ -85,16 +87,40 @@ fn the_attributes_of_mqadmin_take_effect_and_outlast_other_changes() {
     );
 }
 
+/// Stores attributes as an earlier release did: unchecked and without effect.
+fn store_unchecked(node: &Node, wire: &mut Wire, attributes: &Value) -> ConsumerGroupId {
+    update_group(wire, &json!({}));
+    let consumer_group = node.hosted().state().consumer_group("agents").expect("created").id;
+    let displayed = json!({ "groupName": "", "attributes": attributes }).to_string();
+    let stored =
+        SetGroupOptions { consumer_group, options: GroupOptions { displayed, ..Default::default() } };
+    propose(node, &Runtime::new().expect("a runtime"), Command::SetGroupOptions(stored));
+    consumer_group
+}
+
+#[test]
+fn invalid_attributes_of_an_earlier_release_can_be_sent_back_and_removed() {
+    let (cluster, mut wire) = with_tools();
+    let node = &cluster.nodes[cluster.leader()];
+    store_unchecked(node, &mut wire, &json!({ "max.foo": "1", "priority.factor": "500" }));
+    let shown = attributes(&mut wire);
+    assert_eq!(shown, json!({ "max.foo": "1" }));
+    assert_eq!(update_group(&mut wire, &shown).code, response::SUCCESS);
+    for wrong in [json!({ "max.foo": "2" }), json!({ "priority.factor": "500" })] {
+        assert_ne!(update_group(&mut wire, &wrong).code, response::SUCCESS, "{wrong}");
+    }
+
+    let health = || kafka::admin(node, "GET", "/v1/health", &Value::Null).to_string();
+    eventually("the advice", || health().contains("group set agents priority.factor=`").then_some(()));
+    assert_eq!(update_group(&mut wire, &json!({ "-priority.factor": "" })).code, response::SUCCESS);
+    eventually("its end", || (!health().contains("group_setting_inactive")).then_some(()));
+}
+
 #[test]
 fn an_attribute_that_an_earlier_release_only_stored_stays_inactive_until_it_is_set_again() {
     let (cluster, mut wire) = with_tools();
     let (node, hosted) = (&cluster.nodes[cluster.leader()], cluster.nodes[cluster.leader()].hosted());
-    update_group(&mut wire, &json!({}));
-    let consumer_group = hosted.state().consumer_group("agents").expect("created").id;
-    let displayed = r#"{"groupName":"","attributes":{"lite.sub.wildcard":"true"}}"#.to_owned();
-    let stored =
-        SetGroupOptions { consumer_group, options: GroupOptions { displayed, ..Default::default() } };
-    propose(node, &Runtime::new().expect("a runtime"), Command::SetGroupOptions(stored));
+    let consumer_group = store_unchecked(node, &mut wire, &json!({ "lite.sub.wildcard": "true" }));
     let health = || kafka::admin(node, "GET", "/v1/health", &Value::Null).to_string();
 
     update_group(&mut wire, &json!({ "+priority.factor": "40" }));
@@ -243,4 +269,81 @@ fn a_mixed_topic_takes_each_type_and_keeps_the_order_of_a_message_group() {
         let (_, received) = client.receive("orders", "billing", Receive::default()).await;
         assert_eq!(system(&received[0]).message_type(), MessageType::Delay);
     });
+}
+
+/// The group `agents` consumes two messages of `orders` and two of the parent `rooms`. One more waits in each.
+fn with_consumed_messages() -> (Cluster, Wire) {
+    let (cluster, wire) = with_tools();
+    Runtime::new().expect("a runtime").block_on(async {
+        let create = CreateTopicRequest {
+            name: "rooms".to_owned(),
+            message_type: MessageType::Lite as i32,
+            ..CreateTopicRequest::default()
+        };
+        admin(&cluster, 0).await.create_topic(create).await.expect("created");
+        configure(&cluster, "agents", &[("lite.sub.wildcard", "true")]).await.expect("configured");
+        let client = Client::connect(&cluster.nodes[0].client_addr()).await;
+        for id in ["a", "b", "c"] {
+            if id == "c" {
+                assert_eq!(drain(&client, "orders", "agents").await, ["a", "b"]);
+                assert_eq!(drain(&client, "rooms", "agents").await, ["a", "b"]);
+            }
+            client.send(message("orders", id, id)).await;
+            client.send(lite(id, id)).await;
+        }
+    });
+    (cluster, wire)
+}
+
+#[test]
+fn positions_in_lite_topics_are_neither_copied_nor_set_by_queue() {
+    let (cluster, mut wire) = with_consumed_messages();
+    let (from, to, topic) = ("agents".to_owned(), "copy".to_owned(), "rooms".to_owned());
+    let copy = |topic: Option<&str>| CloneRequest {
+        from: from.clone(),
+        to: to.clone(),
+        topic: topic.map(str::to_owned),
+    };
+    // `mqadmin cloneGroupOffset` commits the offset of each queue.
+    let commit = CommitOffsetRequest {
+        consumer_group: to.clone(),
+        topic: topic.clone(),
+        queue_id: 0,
+        commit_offset: 0,
+    };
+    let reset =
+        ResetRequest { consumer_group: from.clone(), topic, queue_id: Some(0), ..ResetRequest::default() };
+    for response in [
+        wire.call(request::CLONE_GROUP_OFFSET, &copy(Some("rooms"))),
+        wire.call(request::CLONE_GROUP_OFFSET, &copy(None)),
+        wire.call(request::UPDATE_CONSUMER_OFFSET, &commit),
+        wire.call(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset),
+    ] {
+        assert_eq!(response.code, response::MESSAGE_ILLEGAL, "{response:?}");
+        assert!(response.remark.is_some_and(|why| why.contains("rooms has the type LITE")));
+    }
+    assert!(cluster.nodes[cluster.leader()].hosted().state().consumer_group("copy").is_none());
+    assert_eq!(wire.call(request::CLONE_GROUP_OFFSET, &copy(Some("orders"))).code, response::SUCCESS);
+}
+
+/// These are the requests of `mqadmin statsAll`.
+#[test]
+fn the_statistics_of_a_new_group_count_each_message_of_a_topic_and_of_a_parent() {
+    let (_cluster, mut wire) = with_consumed_messages();
+    for topic in ["orders", "rooms"] {
+        let mut day = |name: &str, key: String| {
+            let counted =
+                wire.call(request::VIEW_BROKER_STATS_DATA, &CounterRequest { name: name.to_owned(), key });
+            Counters::read(&counted.body).map_or(0, |counted| counted.stats_day.sum)
+        };
+        eventually(&format!("3 stored and 2 consumed messages of {topic}"), || {
+            let counted =
+                (day("TOPIC_PUT_NUMS", topic.to_owned()), day("GROUP_GET_NUMS", format!("{topic}@agents")));
+            (counted == (3, 2)).then_some(())
+        });
+        let asked = ProgressRequest { consumer_group: "agents".to_owned(), topic: Some(topic.to_owned()) };
+        let progress = wire.call(request::GET_CONSUME_STATS, &asked).body;
+        let progress = String::from_utf8_lossy(&progress);
+        assert!(progress.contains(r#""brokerOffset":3,"consumerOffset":2"#), "{progress}");
+    }
 }

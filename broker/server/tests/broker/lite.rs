@@ -227,9 +227,9 @@ async fn a_client_that_lost_a_lite_topic_is_told_on_its_stream_through_whatever_
     let mut heard = telemetry(&old, ClientType::LitePushConsumer).await;
     let told = settings_of(&mut heard).await;
     assert_eq!((told.lite_subscription_quota, told.max_lite_topic_size), (Some(7), Some(64)));
-    // One that says it is no lite client is told nothing, whatever it does.
+    // As in RocketMQ, every consumer is told the limits.
     let mut plain = telemetry(&new, ClientType::SimpleConsumer).await;
-    assert_eq!(settings_of(&mut plain).await.lite_subscription_quota, None);
+    assert_eq!(settings_of(&mut plain).await.lite_subscription_quota, Some(7));
 
     let rooms = ["a", "b", "c"];
     assert_eq!(sync(&old, LiteSubscriptionAction::PartialAdd, &rooms).await, Code::Ok);
@@ -280,7 +280,11 @@ async fn lite_requests_that_do_not_fit_get_their_codes_and_a_suspended_delivery_
         ..CreateTopicRequest::default()
     };
     admin(&cluster, 0).await.create_topic(create).await.expect("created");
-    assert_eq!(sync_for(&client, "agents", "others", add, &["a"]).await, Code::BadRequest, "bound to rooms");
+    assert_eq!(
+        sync_for(&client, "agents", "others", add, &["a"]).await,
+        Code::IllegalTopic,
+        "bound to rooms"
+    );
     assert_eq!(client.receive("others", "agents", short()).await.0, Code::BadRequest);
     assert_eq!(client.receive("plain", "agents", short()).await.0, Code::BadRequest, "no lite topic");
     assert_eq!(client.receive("rooms", "nobody", short()).await, (Code::MessageNotFound, vec![]));
@@ -455,5 +459,27 @@ async fn an_ordinary_consumer_reads_the_whole_parent_and_a_lite_consumer_never_d
     assert_eq!(sync(&agent, LiteSubscriptionAction::PartialAdd, &["new"]).await, Code::Ok);
     assert_eq!(archiver.receive("rooms", "agents", short()).await.0, Code::IllegalConsumerGroup);
     assert_eq!(archiver.pull("rooms", "archive", Pull::default()).await.0, Code::Forbidden);
+    stop(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_the_settings_of_a_client_serves_its_subscriptions_or_rejects_it() {
+    let cluster = start(2, "rooms", MessageType::Lite).await;
+    let through = async |node: usize, id| Client::connect(&cluster.nodes[node].client_addr()).await.named(id);
+    let (archiver, agent) = (through(0, "archiver").await, through(0, "agent").await);
+    let mut stream = telemetry(&archiver, ClientType::SimpleConsumer).await;
+    settings_of(&mut stream).await;
+    for number in ["0", "1", "2", "3", "4", "5"] {
+        agent.send(lite(&format!("room-{number}"), number)).await;
+    }
+    assert_eq!(sync(&agent, LiteSubscriptionAction::PartialAdd, &["room-0"]).await, Code::Ok);
+
+    let elsewhere = through(1, "archiver").await;
+    for group in ["archive", "agents"] {
+        let rejected = (Code::BadRequest, vec![]);
+        assert_eq!(elsewhere.receive("rooms", group, short()).await, rejected, "{group}");
+    }
+    assert_eq!(drain(&through(1, "agent").await, "rooms", "agents").await, ["0"]);
+    assert_eq!(drain(&archiver, "rooms", "archive").await.concat(), "012345");
     stop(cluster).await;
 }

@@ -6,6 +6,7 @@
 //! | order, attempts and the retry policy | are set in all broker groups; so are the attributes of priorities and lite topics, except for the wildcard. The other options are set in the one that is asked |
 //! | a group that consumes by leases | statistics (208, 317) report the end minus its lag; elsewhere its offset is the first message that it has not consumed |
 //! | offsets are copied to another group (314) | it is there afterwards, also if it was further on |
+//! | offsets in a parent of lite topics are copied, or set by queue | rejected: the positions are in its lite topics |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -41,6 +42,7 @@ use ledgermq_remoting::headers::{
 };
 
 use super::{PAGE_MAX, misunderstood, operate, page_of, queue_of};
+use crate::commits::check_has_offsets;
 use crate::connection::Connection;
 use crate::messages::signed;
 use crate::positions::Key;
@@ -432,6 +434,7 @@ pub async fn reset(
         let to = at.map_or(To::End(true), |at| To::StoredAtMs(at.get()));
         offsets = admin.reset_offsets_in(group, name, topic, to).await?;
     } else {
+        check_has_offsets(front, group, context, topic).await?;
         let mut queues = admin.queues(group, topic).await?;
         queues.retain(|state| only.is_none_or(|only| state.id == only));
         if let Some(queue) = only.filter(|_| queues.is_empty()) {
@@ -527,6 +530,9 @@ pub async fn copy(
     let intents =
         offsets.iter().flat_map(|at| [Intent::InspectTopic(&at.topic), Intent::UpdateTopic(&at.topic)]);
     front.edge().guard().authorize_unless_denied(context, intents)?;
+    for topic in BTreeSet::from_iter(offsets.iter().map(|at| &at.topic)) {
+        check_has_offsets(front, group, context, topic).await?;
+    }
     for at in offsets {
         let to = To::Place(wire::Place { group: group.to_string(), queue: at.queue, offset: at.offset });
         admin.reset_offsets_in(group, &asked.to, &at.topic, to).await?;
