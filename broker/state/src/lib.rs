@@ -138,7 +138,7 @@ pub use delivery::queries::drains::{DrainCandidate, Draining, HoldCandidate};
 pub use delivery::queries::ends::FormerPlace;
 pub use delivery::queries::lag::{Lag, QueueLag};
 pub use delivery::queries::leases::{HandleRefusal, HandleTarget, RenewableLease, RepeatedDelivery};
-pub use delivery::queries::lite::{LitePlan, LiteReader, LiteReceive, LiteTopicView, TakenLite};
+pub use delivery::queries::lite::{LitePlan, LiteReader, LiteReceive, LiteTopicView, LiteVerdict, TakenLite};
 pub use delivery::queries::mode::ModePlan;
 pub use delivery::queries::retries::{FailedMessage, LeftRetries, NotSentBack};
 pub use directory::catalog::{CATALOG_TOPICS_MAX, CatalogTopic};

@@ -36,8 +36,8 @@ use ledgermq_common::limits::RECEIVE_BATCH_MESSAGES_MAX;
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
 use ledgermq_edge::policy::quotas::{Consumer, Grant};
 use ledgermq_edge::request::{
-    Arrival, CallContext, Delivered, DeliveryLease, Filter, GroupResponse, NotExecuted, ReceiveRequest,
-    Received, Refused,
+    Arrival, CallContext, Delivered, DeliveryLease, GroupResponse, NotExecuted, ReceiveRequest, Received,
+    Refused,
 };
 use ledgermq_state as state;
 use ledgermq_state::{
@@ -87,8 +87,7 @@ struct Poll<'a> {
     reads_parent: bool,
     /// Some entries may be those of dead letters, which do not have the size of their messages.
     has_letters: bool,
-    /// A client reads lite topics by name, whatever others of its group read.
-    membership: Option<Membership<'a>>,
+    membership: Membership<'a>,
     /// Set once it has found nothing.
     waiter: Option<Arc<Waiter>>,
     /// What the answer holds.
@@ -137,17 +136,10 @@ async fn take(
     }
     let reads_parent = is_lite
         && Box::pin(lite::reads_parent(&delivery.kernel, &consumer_group, &topic, client, request)).await?;
-    // A client reads lite topics by name, not by content.
-    let wanted = if is_lite { Wanted::of(&Filter::All) } else { Wanted::of(&request.filter) };
+    let wanted = Wanted::of(&request.filter);
     let key = (consumer_group.id, topic.id);
-    let membership = if is_lite {
-        None
-    } else {
-        Some(
-            subscriptions::join(&delivery.consumers, key, (client, &context.client_id), &request.filter)
-                .await?,
-        )
-    };
+    let membership =
+        subscriptions::join(&delivery.consumers, key, (client, &context.client_id), &request.filter).await?;
     let sent_deliveries = Mutex::default();
     let batch = request.batch_size.clamp(1, RECEIVE_BATCH_MESSAGES_MAX);
     let consumer = Consumer {
@@ -315,17 +307,15 @@ impl<'a> Poll<'a> {
 
     fn register(&mut self) -> Result<Arc<Waiter>, PollingFull> {
         let (topic, group, waiters) = (self.topic.id, self.consumer_group.id, &self.delivery.kernel.waiters);
-        let waiter = match &self.membership {
-            None if self.reads_parent => waiters.register(topic, group, None, Selection::Lite)?,
-            None => waiters.register_lite(topic, group, self.client)?,
-            Some(membership) => {
-                let selection = Selection::Receive {
-                    filter: membership.filter_text().into(),
-                    is_fifo: self.consumer_group.settings.fifo,
-                    in_queue_order: self.request.options.in_queue_order,
-                };
-                waiters.register(topic, group, self.request.options.queue, selection)?
-            }
+        let waiter = if self.is_lite && !self.reads_parent {
+            waiters.register_lite(topic, group, self.client)?
+        } else {
+            let selection = Selection::Receive {
+                filter: self.membership.filter_text().into(),
+                is_fifo: self.consumer_group.settings.fifo,
+                in_queue_order: self.request.options.in_queue_order,
+            };
+            waiters.register(topic, group, self.request.options.queue.filter(|_| !self.is_lite), selection)?
         };
         Ok(Arc::clone(self.waiter.insert(Arc::new(waiter))))
     }
@@ -395,13 +385,10 @@ impl<'a> Poll<'a> {
 
     /// Unwanted messages alone are put behind the group from `skipped_min` on.
     async fn look(&self, skipped_min: u64) -> Result<Look, Ended> {
+        let others = self.membership.others(self.consumer_group.settings.fifo).await?;
         if self.is_lite {
-            return Box::pin(self.look_lite()).await;
+            return Box::pin(self.look_lite(&others)).await;
         }
-        let others = match &self.membership {
-            Some(membership) => membership.others(self.consumer_group.settings.fifo).await?,
-            None => Others::default(),
-        };
         if self.consumer_group.settings.fifo || self.request.options.in_queue_order {
             return Box::pin(self.look_in_order(skipped_min, &others)).await;
         }

@@ -483,3 +483,69 @@ async fn a_node_without_the_settings_of_a_client_serves_its_subscriptions_or_rej
     assert_eq!(drain(&archiver, "rooms", "archive").await.concat(), "012345");
     stop(cluster).await;
 }
+
+fn tagged(lite_topic: &str, id: &str, tag: &str) -> Message {
+    let mut message = lite(lite_topic, id);
+    message.system_properties.as_mut().expect("system properties").tag = Some(tag.to_owned());
+    message
+}
+
+/// What the group `agents` gets with a tag filter from both broker groups, acknowledged.
+async fn drain_tag(client: &Client, tag: &str) -> Vec<String> {
+    let mut ids = Vec::new();
+    for broker in ["g", "h"] {
+        loop {
+            let receive =
+                Receive { tags: Some(tag.to_owned()), broker: broker.to_owned(), batch: 2, ..short() };
+            let (code, messages) = client.receive("rooms", "agents", receive).await;
+            assert!(matches!(code, Code::Ok | Code::MessageNotFound) && messages.len() <= 2, "{code:?}");
+            if messages.is_empty() {
+                break;
+            }
+            for message in &messages {
+                assert_eq!(ack(client, message, lite_of(message)).await, Code::Ok);
+                ids.push(id(message).to_owned());
+            }
+        }
+    }
+    ids
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_filter_selects_lite_messages_in_order_and_leaves_those_of_other_members() {
+    for reads_parent in [false, true] {
+        let cluster = start(1, "rooms", MessageType::Lite).await;
+        let address = cluster.nodes[0].client_addr();
+        let (red, blue) =
+            (Client::connect(&address).await.named("red"), Client::connect(&address).await.named("blue"));
+        let mut streams = Vec::new();
+        for (client, tag) in [(&red, "red"), (&blue, "blue")] {
+            if reads_parent {
+                let mut stream = telemetry(client, ClientType::SimpleConsumer).await;
+                settings_of(&mut stream).await;
+                streams.push(stream);
+            } else {
+                assert_eq!(sync(client, LiteSubscriptionAction::PartialAdd, &["a"]).await, Code::Ok);
+            }
+            assert_eq!(drain_tag(client, tag).await, [""; 0]);
+        }
+        // More than one plan holds.
+        for number in 0..130 {
+            red.send(tagged("a", &format!("unwanted-{number}"), "green")).await;
+        }
+        for (number, tag) in ["red", "green", "red", "red", "blue", "red", "green"].into_iter().enumerate() {
+            red.send(tagged("a", &number.to_string(), tag)).await;
+        }
+        assert_eq!(drain_tag(&red, "red").await.concat(), "023", "reads the parent: {reads_parent}");
+        assert_eq!(drain_tag(&blue, "blue").await, ["4"]);
+        assert_eq!(drain_tag(&red, "red").await, ["5"]);
+
+        if !reads_parent {
+            assert_eq!(sync(&red, LiteSubscriptionAction::PartialAdd, &["own"]).await, Code::Ok);
+            red.send(tagged("own", "7", "blue")).await;
+            red.send(tagged("own", "8", "red")).await;
+            assert_eq!(drain_tag(&red, "red").await, ["8"], "its only subscriber waits for nobody");
+        }
+        stop(cluster).await;
+    }
+}

@@ -75,7 +75,13 @@ impl Delivery {
             granting.ordered_part(part, range, &served, self.subscriptions.entry(key).or_default());
             kernel.dirty.insert(RecordKey::Progress((command.consumer_group, command.topic, queue)));
         }
-        Ok(granting.granted)
+        let granted = granting.granted;
+        for part in
+            command.parts.iter().filter(|part| is_lite(part.queue.get()) && !part.pass_over.is_empty())
+        {
+            self.update_backlog(kernel, (command.consumer_group, command.topic, part.queue.get()));
+        }
+        Ok(granted)
     }
 }
 

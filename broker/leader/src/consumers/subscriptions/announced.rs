@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledgermq_common::ConsumerGroupName;
 use ledgermq_edge::request::{CallContext, Filter, GroupResponse, Subscribe};
-use ledgermq_state::{ClientHash, MessageType, TopicId};
+use ledgermq_state::{ClientHash, TopicId};
 use parking_lot::Mutex;
 
 use super::join;
@@ -55,8 +55,6 @@ pub(crate) async fn announce(
     let mut topics = BTreeSet::new();
     for (name, filter) in subscriptions {
         match consumers.kernel.state.topic(name.as_str()) {
-            // Read by name, not by content.
-            Some(topic) if topic.settings.message_type == MessageType::Lite => {}
             Some(topic) => {
                 topics.insert(topic.id);
                 count(consumers, consumer_group, topic.id, &context.client_id, filter).await?;

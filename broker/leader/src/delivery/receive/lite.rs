@@ -1,22 +1,31 @@
-//! Receiving from the lite topics a client reads: the same steps with a plan of its own. There is no
-//! filter, and every lite topic is in order.
+//! Receiving from the lite topics a client reads: the same steps with a plan of its own. Every lite topic is in order.
+//!
+//! A message that the filter rejects is skipped, unless it is for another member of the group that may read its lite
+//! topic. Then the lite topic waits for that member, whose acknowledgement wakes all its readers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ledgermq_common::QueueId;
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
-use ledgermq_edge::request::{Code, Filter, ReceiveRequest, Refused};
+use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
 use ledgermq_state as state;
-use ledgermq_state::{ClientHash, ConsumerGroupView, LiteReceive, TopicView, Typed};
+use ledgermq_state::{ClientHash, ConsumerGroupView, LitePlan, LiteReceive, LiteVerdict, TopicView, Typed};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records};
 use crate::consumers::lite_parents;
+use crate::consumers::subscriptions::Others;
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
+use crate::kernel::records::read_record;
 use crate::topics::topic_config::lite_parent_has_no_queues;
+
+/// The messages that one plan takes for a filter, and at most skips with one entry of the log.
+const FILTERED_MESSAGES_MAX: u32 = 128;
 
 impl super::Poll<'_> {
     /// As `look`, for lite topics.
-    pub(super) async fn look_lite(&self) -> Result<Look, Ended> {
+    pub(super) async fn look_lite(&self, others: &Others) -> Result<Look, Ended> {
         let request = LiteReceive {
             consumer_group: self.consumer_group.id,
             topic: self.topic.id,
@@ -26,9 +35,13 @@ impl super::Poll<'_> {
             bytes_max: RECEIVE_BYTES_MAX,
             now: self.delivery.kernel.now(),
         };
-        let Some(plan) = self.delivery.kernel.state.plan_lite_receive(&request) else {
-            return Ok(Look::Nothing);
+        let mut records = Records::default();
+        let plan = if self.wanted.is_everything() {
+            self.delivery.kernel.state.plan_lite_receive(&request)
+        } else {
+            self.plan_filtered(request, others, &mut records).await
         };
+        let Some(plan) = plan else { return Ok(Look::Nothing) };
         let planned: Vec<_> =
             plan.messages().map(|(queue, offset, entry)| ((queue, offset), entry)).collect();
         let command = Typed::LeaseInOrder(plan.command(
@@ -37,7 +50,49 @@ impl super::Poll<'_> {
             self.request.attempt_id.as_deref().unwrap_or_default(),
         ));
         let granted = self.propose_lease(command, planned.len(), || {}).await?;
-        self.deliver(granted, &planned, Records::default())
+        self.deliver(granted, &planned, records)
+    }
+
+    async fn plan_filtered(
+        &self,
+        request: LiteReceive,
+        others: &Others,
+        records: &mut Records,
+    ) -> Option<LitePlan> {
+        let kernel = &self.delivery.kernel;
+        let request = LiteReceive { messages_max: self.batch.max(FILTERED_MESSAGES_MAX), ..request };
+        let mut waiting = BTreeSet::new();
+        loop {
+            let mut plan = kernel.state.plan_lite_receive_except(&request, &waiting)?;
+            kernel.load(plan.messages().map(|(_, _, entry)| (entry.physical, entry.record_bytes))).await;
+            let mut found = 0;
+            plan.filter(|queue, offset, entry| {
+                if found == self.batch {
+                    return LiteVerdict::Leave;
+                }
+                match read_record(kernel, entry).ok().flatten() {
+                    Some(stored) if self.wanted.wants(&stored) => records.0.push(((queue, offset), stored)),
+                    Some(stored) if others.want(&stored) && self.has_other_readers(queue) => {
+                        waiting.insert(queue);
+                        return LiteVerdict::Leave;
+                    }
+                    Some(_) => return LiteVerdict::Skip,
+                    // One that cannot be read now is leased all the same, and tried again by its expiry.
+                    None => {}
+                }
+                found += 1;
+                LiteVerdict::Deliver
+            });
+            if !plan.is_empty() {
+                return Some(plan);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn has_other_readers(&self, queue: QueueId) -> bool {
+        self.reads_parent
+            || self.delivery.kernel.state.is_lite_topic_shared(self.consumer_group.id, self.topic.id, queue)
     }
 }
 
@@ -70,13 +125,6 @@ pub(super) async fn reads_parent(
             group.name, topic.name
         );
         return Err(Refused::new(Code::IllegalConsumerGroup, why).into());
-    }
-    if reads && request.filter != Filter::All {
-        let why = format!(
-            "topic {} has the type LITE, so its messages cannot be filtered; subscribe with *",
-            topic.name
-        );
-        return Err(Refused::new(Code::IllegalFilterExpression, why).into());
     }
     if reads {
         lite_parents::begin(kernel, group.id, topic).await?;

@@ -40,6 +40,17 @@ pub struct LiteReceive {
 pub struct LitePlan {
     request: LiteReceive,
     messages: Vec<(QueueId, OrderedMessage, IndexEntry)>,
+    skipped: Vec<(QueueId, QueueOffset)>,
+}
+
+/// What a filter decides about a planned message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LiteVerdict {
+    Deliver,
+    /// It counts as consumed.
+    Skip,
+    /// It stays as it is, and so does everything behind it in its lite topic.
+    Leave,
 }
 
 /// A lite topic as administrators see it.
@@ -72,6 +83,27 @@ impl LitePlan {
         self.messages.iter().map(|(queue, message, entry)| (*queue, message.offset, *entry))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.skipped.is_empty()
+    }
+
+    /// Asks for a verdict on each message, in order.
+    pub fn filter(&mut self, mut verdict_of: impl FnMut(QueueId, QueueOffset, IndexEntry) -> LiteVerdict) {
+        let mut left = None;
+        self.messages.retain(|&(queue, message, entry)| {
+            if left == Some(queue) {
+                return false;
+            }
+            let verdict = verdict_of(queue, message.offset, entry);
+            match verdict {
+                LiteVerdict::Deliver => {}
+                LiteVerdict::Skip => self.skipped.push((queue, message.offset)),
+                LiteVerdict::Leave => left = Some(queue),
+            }
+            verdict == LiteVerdict::Deliver
+        });
+    }
+
     /// The command to propose.
     pub fn command(&self, invisible_ms: u64, auto_renew: bool, attempt_id: &str) -> LeaseInOrder {
         let mut parts: Vec<OrderedPart> = Vec::new();
@@ -81,6 +113,12 @@ impl LitePlan {
                 _ => {
                     parts.push(OrderedPart { queue: *queue, messages: vec![*message], pass_over: Vec::new() })
                 }
+            }
+        }
+        for &(queue, offset) in &self.skipped {
+            match parts.iter_mut().rfind(|part| part.queue == queue) {
+                Some(part) => part.pass_over.push(offset),
+                None => parts.push(OrderedPart { queue, messages: Vec::new(), pass_over: vec![offset] }),
             }
         }
         LeaseInOrder {
@@ -98,7 +136,16 @@ impl LitePlan {
 impl<S: HasDelivery> State<S> {
     /// `None`: nothing for this client now.
     pub fn plan_lite_receive(&self, request: &LiteReceive) -> Option<LitePlan> {
-        let chosen = self.lite_candidates(request)?;
+        self.plan_lite_receive_except(request, &BTreeSet::new())
+    }
+
+    /// The same without some lite topics.
+    pub fn plan_lite_receive_except(
+        &self,
+        request: &LiteReceive,
+        except: &BTreeSet<QueueId>,
+    ) -> Option<LitePlan> {
+        let chosen = self.lite_candidates(request, except)?;
         let (mut messages, mut bytes) = (Vec::new(), 0);
         'queues: for (queue, offsets) in chosen {
             for (offset, again) in offsets {
@@ -121,11 +168,15 @@ impl<S: HasDelivery> State<S> {
                 messages.push((QueueId(queue), message, entry));
             }
         }
-        (!messages.is_empty()).then_some(LitePlan { request: *request, messages })
+        (!messages.is_empty()).then_some(LitePlan { request: *request, messages, skipped: Vec::new() })
     }
 
     /// Per lite topic the offsets that may go now, and whether each was delivered before.
-    fn lite_candidates(&self, request: &LiteReceive) -> Option<Vec<(u32, Vec<(u64, bool)>)>> {
+    fn lite_candidates(
+        &self,
+        request: &LiteReceive,
+        except: &BTreeSet<QueueId>,
+    ) -> Option<Vec<(u32, Vec<(u64, bool)>)>> {
         let applied = self.applied_state();
         let queues: &BTreeSet<u32> = if request.reads_parent {
             applied.delivery().backlogs.get(&(request.topic, request.consumer_group))?
@@ -150,7 +201,7 @@ impl<S: HasDelivery> State<S> {
         let in_turn = queues.range(from..).chain(queues.range(..from));
         let mut left = request.messages_max as usize;
         let mut chosen = Vec::new();
-        for &queue in in_turn {
+        for &queue in in_turn.filter(|&&queue| !except.contains(&QueueId(queue))) {
             if left == 0 {
                 break;
             }
@@ -172,6 +223,11 @@ impl<S: HasDelivery> State<S> {
             }
         }
         (!chosen.is_empty()).then_some(chosen)
+    }
+
+    /// Whether several clients of a consumer group subscribe to a lite topic.
+    pub fn is_lite_topic_shared(&self, group: ConsumerGroupId, topic: TopicId, queue: QueueId) -> bool {
+        self.applied_state().delivery().lite.readers_of_group(topic, queue.get(), group).nth(1).is_some()
     }
 
     pub fn group_attributes(&self, group: ConsumerGroupId) -> GroupAttributes {
