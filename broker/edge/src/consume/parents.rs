@@ -30,17 +30,6 @@ enum Reads {
     ItsSubscriptions,
 }
 
-impl Refused {
-    /// For a request that would set the offset of a queue of a parent. Those queues are always empty.
-    pub fn no_offsets_in_parent(topic: &str) -> Self {
-        let why = format!(
-            "topic {topic} has the type LITE, and the positions in its lite topics cannot be copied or set by queue; \
-             reset the consumer group in the whole topic with `ledgermq admin group reset`"
-        );
-        Self::new(Code::BadRequest, why)
-    }
-}
-
 impl Consumer {
     /// `broker` names the broker group to ask; all are asked if it names none. `false` if the topic is not found.
     pub async fn is_lite_parent(&self, context: &CallContext, broker: &str, topic: &TopicName) -> bool {

@@ -106,6 +106,15 @@ impl Refused {
     pub fn is_disk_full(&self) -> bool {
         self.code == Code::TooManyRequests && self.disk_full
     }
+
+    /// For a request that would set the offset of a queue of a parent. Those queues are always empty.
+    pub fn no_offsets_in_parent(topic: &str) -> Self {
+        let why = format!(
+            "topic {topic} has the type LITE, and the positions in its lite topics cannot be copied or set by queue; \
+             reset the consumer group in the whole topic with `ledgermq admin group reset`"
+        );
+        Self::new(Code::BadRequest, why)
+    }
 }
 
 impl From<Throttled> for Refused {
