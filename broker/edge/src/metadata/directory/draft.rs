@@ -283,7 +283,16 @@ impl<'a> Draft<'a> {
             self.validate()?;
             self.plan_subscribers();
             if self.is_recorded && !self.plan.steps.is_empty() {
-                return self.record().await;
+                let (metadata, context) = (self.metadata, self.context);
+                let creates = self.described.is_empty() && !self.queues.is_empty();
+                let is_early = creates
+                    && self.listing.cluster.groups.len() > 1
+                    && !metadata.stays_complete(&self.listing);
+                let has_run = self.record().await?;
+                if has_run && is_early {
+                    metadata.wait_for_first_import(context).await;
+                }
+                return Ok(has_run);
             }
             self.metadata.execute_unrecorded(self.context, &self.subject, &self.plan).await.map(|()| true)
         })

@@ -13,14 +13,18 @@ use ledgermq_common::{GroupId, GroupName, TopicName};
 use ledgermq_proto::admin::catalog_operation::{self, Names};
 use ledgermq_proto::admin::directory_operation::Kind;
 use ledgermq_proto::admin::{GroupList, GroupState, StampedPart};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::operation::{Parts, entry_of};
-use super::{Listing, topic_subject};
+use super::{Listing, POLL, topic_subject};
 use crate::metadata::Metadata;
-use crate::request::{CallContext, Code, Refused};
+use crate::request::{CallContext, Code, Refused, answer_by};
 
 const PAGE_TOPICS: usize = 512;
 const IMPORTED_AT_ONCE: usize = 32;
+/// A directory with more topics may take too long to import for a request to wait.
+const NEW_CLUSTER_TOPICS_MAX: usize = 8;
+const FIRST_IMPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 fn context() -> CallContext {
     CallContext::internal(Duration::from_secs(10))
@@ -50,6 +54,30 @@ impl Metadata {
             // Skipped if the list has changed meanwhile; the comparison is then repeated.
             self.directory_call(&context(), Kind::SetGroups(list)).await.map(drop)
         })
+    }
+
+    /// Whether the directory is complete, and stays so when this node hears from the other broker groups.
+    pub(super) fn stays_complete(&self, listing: &Listing) -> bool {
+        let is_known = |group: &GroupName| self.router.topology().identity(group).is_some();
+        let groups = listing.groups_before(GroupState::Drained);
+        // Some topologies have no identities at all.
+        listing.is_complete && (groups.iter().all(is_known) || !groups.iter().any(is_known))
+    }
+
+    /// Waits for the import of a new cluster, for at most half of the request's time. If a broker group fails before that
+    /// import, topics can be neither listed nor created until it returns.
+    pub(super) async fn wait_for_first_import(&self, context: &CallContext) {
+        let patience = answer_by(context).saturating_duration_since(Instant::now()) / 2;
+        let imported = async {
+            while let Ok(listing) = self.directory_call(context, Kind::ReadNames(String::new())).await
+                && listing.page.topics.len() <= NEW_CLUSTER_TOPICS_MAX
+                && !self.stays_complete(&listing)
+            {
+                sleep(POLL).await;
+            }
+        };
+        // The request has succeeded either way.
+        drop(timeout(patience.min(FIRST_IMPORT_WAIT_MAX), imported).await);
     }
 
     /// Imports topics that have no stamp in this broker group.

@@ -238,3 +238,13 @@ fn lists_and_patterns_have_every_topic_while_a_broker_group_is_down() {
     }
     assert_eq!(subscriber(&cluster.nodes[1], "reader", "pay.*").heartbeat().len(), 10);
 }
+
+#[test]
+fn the_first_topic_of_a_cluster_is_listed_if_a_broker_group_fails_right_after_its_creation() {
+    let mut cluster = start_with_a_group_per_node();
+    let client = &mut Client::of(&cluster.nodes[0]);
+    create(client, topic("orders", 1, &[]));
+    cluster.nodes[2].kill();
+    let response = client.call(12, &MetadataRequest { topics: None, ..Default::default() });
+    assert_eq!(Vec::from_iter(response.topics.into_iter().filter_map(|of| of.name)), ["orders"]);
+}
