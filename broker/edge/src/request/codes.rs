@@ -57,7 +57,7 @@ impl From<CallFailed> for Refused {
 impl From<Invalid> for Refused {
     fn from(invalid: Invalid) -> Self {
         let code = match &invalid {
-            Invalid::Topic(_) => Code::IllegalTopic,
+            Invalid::Topic(_) | Invalid::NotLite { .. } => Code::IllegalTopic,
             Invalid::ConsumerGroup(_) => Code::IllegalConsumerGroup,
             Invalid::NoMessages | Invalid::NullBodyWithContent { .. } => Code::MessageCorrupted,
             Invalid::TooManyBatchTopics { .. } | Invalid::TooManyAckEntries { .. } => Code::PayloadTooLarge,
@@ -81,7 +81,6 @@ impl From<Invalid> for Refused {
             Invalid::BatchGroup { .. }
             | Invalid::BatchSpread { .. }
             | Invalid::BatchTopicElsewhere { .. }
-            | Invalid::NotLite { .. }
             | Invalid::QueueBroker { .. }
             | Invalid::RecallHandle(_)
             | Invalid::RecallHandleGroup { .. }

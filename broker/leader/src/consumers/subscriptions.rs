@@ -326,6 +326,20 @@ impl Subscriptions {
         Others { plan: OthersWant { tags, left }, memory, wanted }
     }
 
+    /// The same for some clients only. One that is no known member may have any filter whose members are not all known.
+    fn others_among(&self, key: Key, own: &FilterText, clients: &[ClientHash]) -> Vec<Arc<Wanted>> {
+        let term_filters = self.term_filters.lock();
+        let Some(Subscribed { filters, .. }) = term_filters.known.get(&key) else { return Vec::new() };
+        let has_unknown =
+            clients.iter().any(|client| filters.values().all(|held| !held.members.contains_key(client)));
+        let others = filters.iter().filter(|(text, held)| {
+            *text != own
+                && ((has_unknown && held.held_until.is_some())
+                    || clients.iter().any(|client| held.members.contains_key(client)))
+        });
+        others.map(|(_, held)| Arc::clone(&held.wanted)).collect()
+    }
+
     /// What the log should say of a group and topic: nothing while all agree.
     fn to_record(&self, key: Key) -> Vec<String> {
         self.term_filters.lock().known.get(&key).map(Subscribed::to_record).unwrap_or_default()
@@ -541,6 +555,11 @@ impl Membership<'_> {
             count_in(self.consumers, self.key, (self.client, self.client_id), self.filter).await?;
         }
         Ok(subscriptions.others(self.key, &self.text, is_fifo))
+    }
+
+    /// The other filters that these clients may have.
+    pub fn others_among(&self, clients: &[ClientHash]) -> Vec<Arc<Wanted>> {
+        self.consumers.subscriptions.others_among(self.key, &self.text, clients)
     }
 }
 

@@ -272,7 +272,7 @@ async fn lite_requests_that_do_not_fit_get_their_codes_and_a_suspended_delivery_
     let client = Client::connect(&cluster.nodes[0].client_addr()).await;
     client.send(message("plain", "first", "body")).await;
     let add = LiteSubscriptionAction::PartialAdd;
-    assert_eq!(sync_for(&client, "agents", "plain", add, &["a"]).await, Code::BadRequest);
+    assert_eq!(sync_for(&client, "agents", "plain", add, &["a"]).await, Code::IllegalTopic);
     assert_eq!(sync(&client, LiteSubscriptionAction::CompleteAdd, &["a"]).await, Code::Ok);
     let create = CreateTopicRequest {
         name: "others".to_owned(),
@@ -490,13 +490,19 @@ fn tagged(lite_topic: &str, id: &str, tag: &str) -> Message {
     message
 }
 
-/// What the group `agents` gets with a tag filter from both broker groups, acknowledged.
-async fn drain_tag(client: &Client, tag: &str) -> Vec<String> {
+/// What the group `agents` gets from both broker groups with a filter for a tag, acknowledged.
+async fn drain_tag(client: &Client, tag: &str, is_sql: bool) -> Vec<String> {
+    let (tags, sql) = ((!is_sql).then(|| tag.to_owned()), is_sql.then(|| format!("TAGS = '{tag}'")));
     let mut ids = Vec::new();
     for broker in ["g", "h"] {
         loop {
-            let receive =
-                Receive { tags: Some(tag.to_owned()), broker: broker.to_owned(), batch: 2, ..short() };
+            let receive = Receive {
+                tags: tags.clone(),
+                sql: sql.clone(),
+                broker: broker.to_owned(),
+                batch: 2,
+                ..short()
+            };
             let (code, messages) = client.receive("rooms", "agents", receive).await;
             assert!(matches!(code, Code::Ok | Code::MessageNotFound) && messages.len() <= 2, "{code:?}");
             if messages.is_empty() {
@@ -513,7 +519,7 @@ async fn drain_tag(client: &Client, tag: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_filter_selects_lite_messages_in_order_and_leaves_those_of_other_members() {
-    for reads_parent in [false, true] {
+    for (reads_parent, is_sql) in [(false, false), (true, false), (false, true), (true, true)] {
         let cluster = start(1, "rooms", MessageType::Lite).await;
         let address = cluster.nodes[0].client_addr();
         let (red, blue) =
@@ -527,7 +533,7 @@ async fn a_filter_selects_lite_messages_in_order_and_leaves_those_of_other_membe
             } else {
                 assert_eq!(sync(client, LiteSubscriptionAction::PartialAdd, &["a"]).await, Code::Ok);
             }
-            assert_eq!(drain_tag(client, tag).await, [""; 0]);
+            assert_eq!(drain_tag(client, tag, is_sql).await, [""; 0]);
         }
         // More than one plan holds.
         for number in 0..130 {
@@ -536,15 +542,26 @@ async fn a_filter_selects_lite_messages_in_order_and_leaves_those_of_other_membe
         for (number, tag) in ["red", "green", "red", "red", "blue", "red", "green"].into_iter().enumerate() {
             red.send(tagged("a", &number.to_string(), tag)).await;
         }
-        assert_eq!(drain_tag(&red, "red").await.concat(), "023", "reads the parent: {reads_parent}");
-        assert_eq!(drain_tag(&blue, "blue").await, ["4"]);
-        assert_eq!(drain_tag(&red, "red").await, ["5"]);
+        assert_eq!(
+            drain_tag(&red, "red", is_sql).await.concat(),
+            "023",
+            "reads the parent: {reads_parent}, SQL92: {is_sql}"
+        );
+        assert_eq!(drain_tag(&blue, "blue", is_sql).await, ["4"]);
+        assert_eq!(drain_tag(&red, "red", is_sql).await, ["5"]);
 
         if !reads_parent {
             assert_eq!(sync(&red, LiteSubscriptionAction::PartialAdd, &["own"]).await, Code::Ok);
             red.send(tagged("own", "7", "blue")).await;
             red.send(tagged("own", "8", "red")).await;
-            assert_eq!(drain_tag(&red, "red").await, ["8"], "its only subscriber waits for nobody");
+            assert_eq!(drain_tag(&red, "red", is_sql).await, ["8"], "its only subscriber waits for nobody");
+
+            let also_red = Client::connect(&address).await.named("also-red");
+            assert_eq!(sync(&also_red, LiteSubscriptionAction::PartialAdd, &["own"]).await, Code::Ok);
+            assert_eq!(drain_tag(&also_red, "red", is_sql).await, [""; 0]);
+            red.send(tagged("own", "9", "blue")).await;
+            red.send(tagged("own", "10", "red")).await;
+            assert_eq!(drain_tag(&red, "red", is_sql).await, ["10"], "blue does not subscribe to it");
         }
         stop(cluster).await;
     }

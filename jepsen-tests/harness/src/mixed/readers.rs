@@ -38,10 +38,7 @@ pub fn lease_groups(context: &Context, topic: Topic) -> Vec<String> {
 pub fn start(context: &Arc<Context>, topic: Topic, tasks: &mut JoinSet<()>) {
     let subscribe = |protocol, role, order| {
         let mut actor = Actor::new(context, protocol, role, topic, READER);
-        if protocol != Kafka
-            && !matches!(topic, Topic::Table | Topic::Sessions)
-            && actor.sometimes(Feature::Filters, 50)
-        {
+        if protocol != Kafka && topic != Topic::Table && actor.sometimes(Feature::Filters, 50) {
             actor.tag = Some("red");
         }
         subscribed(actor, order, None)

@@ -175,3 +175,20 @@ async fn members_with_other_topics_are_told_apart_once_they_had_time_to_come_to_
     bed.join_in(TERM, other, "b", &Filter::All).expect("room");
     assert_eq!(bed.subscriptions.differing_topics(KEY.0), []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_recorded_filter_counts_among_some_clients_until_they_are_known() {
+    let mut bed = Bed::new();
+    bed.recorded = ["tag x", "tag y", "tag z"].map(str::to_owned).into();
+    bed.join("x", &tags(&["x"])).expect("room");
+    let among = |clients: &[&str]| {
+        let clients = Vec::from_iter(clients.iter().map(|client| ClientHash::of(client)));
+        bed.subscriptions.others_among(KEY, &FilterText::of(&tags(&["x"])), &clients).len()
+    };
+    assert_eq!((among(&[]), among(&["y"])), (0, 2));
+    bed.join("y", &tags(&["y"])).expect("room");
+    assert_eq!((among(&["y"]), among(&["y", "z"])), (1, 2));
+    tokio::time::advance(2 * LAPSE).await;
+    bed.sweep();
+    assert_eq!((among(&["y", "z"]), among(&["z"])), (1, 0));
+}

@@ -3,18 +3,21 @@
 //! A message that the filter rejects is skipped, unless it is for another member of the group that may read its lite
 //! topic. Then the lite topic waits for that member, whose acknowledgement wakes all its readers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ledgermq_common::QueueId;
 use ledgermq_common::names::DEAD_LETTER_TOPIC_PREFIX;
 use ledgermq_edge::request::{Code, ReceiveRequest, Refused};
 use ledgermq_state as state;
-use ledgermq_state::{ClientHash, ConsumerGroupView, LitePlan, LiteReceive, LiteVerdict, TopicView, Typed};
+use ledgermq_state::{
+    ClientHash, ConsumerGroupView, LitePlan, LiteReceive, LiteVerdict, StoredMessage, TopicView, Typed,
+};
 
 use super::{Look, RECEIVE_BYTES_MAX, Records};
 use crate::consumers::lite_parents;
 use crate::consumers::subscriptions::Others;
+use crate::consumers::wanted::Wanted;
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::records::read_record;
@@ -65,14 +68,22 @@ impl super::Poll<'_> {
         loop {
             let mut plan = kernel.state.plan_lite_receive_except(&request, &waiting)?;
             kernel.load(plan.messages().map(|(_, _, entry)| (entry.physical, entry.record_bytes))).await;
-            let mut found = 0;
+            let (mut found, mut of_subscribers) = (0, BTreeMap::new());
+            let mut is_for_a_subscriber = |queue, stored: &StoredMessage| {
+                let filters =
+                    of_subscribers.entry(queue).or_insert_with(|| self.filters_of_other_subscribers(queue));
+                filters.iter().any(|wanted| wanted.wants(stored))
+            };
             plan.filter(|queue, offset, entry| {
                 if found == self.batch {
                     return LiteVerdict::Leave;
                 }
                 match read_record(kernel, entry).ok().flatten() {
                     Some(stored) if self.wanted.wants(&stored) => records.0.push(((queue, offset), stored)),
-                    Some(stored) if others.want(&stored) && self.has_other_readers(queue) => {
+                    Some(stored)
+                        if others.want(&stored)
+                            && (self.reads_parent || is_for_a_subscriber(queue, &stored)) =>
+                    {
                         waiting.insert(queue);
                         return LiteVerdict::Leave;
                     }
@@ -90,9 +101,11 @@ impl super::Poll<'_> {
         }
     }
 
-    fn has_other_readers(&self, queue: QueueId) -> bool {
-        self.reads_parent
-            || self.delivery.kernel.state.is_lite_topic_shared(self.consumer_group.id, self.topic.id, queue)
+    fn filters_of_other_subscribers(&self, queue: QueueId) -> Vec<Arc<Wanted>> {
+        let mut clients =
+            self.delivery.kernel.state.lite_subscribers(self.consumer_group.id, self.topic.id, queue);
+        clients.retain(|client| *client != self.client);
+        self.membership.others_among(&clients)
     }
 }
 

@@ -225,9 +225,15 @@ impl<S: HasDelivery> State<S> {
         (!chosen.is_empty()).then_some(chosen)
     }
 
-    /// Whether several clients of a consumer group subscribe to a lite topic.
-    pub fn is_lite_topic_shared(&self, group: ConsumerGroupId, topic: TopicId, queue: QueueId) -> bool {
-        self.applied_state().delivery().lite.readers_of_group(topic, queue.get(), group).nth(1).is_some()
+    /// The clients of a consumer group that subscribe to a lite topic.
+    pub fn lite_subscribers(
+        &self,
+        group: ConsumerGroupId,
+        topic: TopicId,
+        queue: QueueId,
+    ) -> Vec<ClientHash> {
+        let applied = self.applied_state();
+        applied.delivery().lite.readers_of_group(topic, queue.get(), group).map(|reader| reader.2).collect()
     }
 
     pub fn group_attributes(&self, group: ConsumerGroupId) -> GroupAttributes {
