@@ -1,4 +1,6 @@
 import apache.rocketmq.v2.ClientType;
+import apache.rocketmq.v2.FilterExpression;
+import apache.rocketmq.v2.FilterType;
 import apache.rocketmq.v2.LiteSubscriptionAction;
 import apache.rocketmq.v2.Message;
 import apache.rocketmq.v2.MessageType;
@@ -11,7 +13,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.stream.IntStream;
 
-/** Lite topics: start positions, takeovers, wildcard groups, the parent, and the commands of {@code mqadmin}. */
+/** Lite topics: start positions, takeovers, filters, wildcard groups, the parent, lag, and the commands of {@code mqadmin}. */
 final class GrpcLite {
     private static final String SESSION = "session-1";
 
@@ -57,6 +59,15 @@ final class GrpcLite {
         suite.waiting("lite.fields-and-retries", GrpcLite::fieldsAndRetries);
         suite.waiting("lite.wildcard", GrpcLite::wildcard);
         suite.waiting("lite.parent", GrpcLite::parent);
+        for (String reader : List.of("subscriber", "wildcard", "ordinary")) {
+            suite.waiting("lite.filter-tags-of-" + reader, c -> filter(c, reader, Grpc.filter(FilterType.TAG, "a || c")));
+            suite.waiting("lite.filter-sql-of-" + reader, c -> filter(c, reader, Grpc.filter(FilterType.SQL, "number > 1 AND TAGS <> 'c'")));
+        }
+        suite.waiting("lite.expired-delivery", GrpcLite::expiredDelivery);
+        suite.waiting("lite.ordinary-consumer", GrpcLite::ordinaryConsumer);
+        suite.waiting("lite.binding", GrpcLite::binding);
+        suite.waiting("lite.lag", GrpcLite::lag);
+        suite.waiting("lite.offsets-of-the-parent", GrpcLite::offsetsOfTheParent);
         suite.add("lite.invalid", GrpcLite::invalid);
         suite.waiting("lite.commands", GrpcLite::commands);
     }
@@ -176,12 +187,121 @@ final class GrpcLite {
         Grpc producer = create(c, "");
         put(producer, SESSION, 0, 2);
         put(producer, "session-2", 10, 12);
-        MqAdmin.must(MqAdmin.updateGroup(c, c.group + "-archive"));
-        Grpc archiver = new Grpc(c).open(ClientType.SIMPLE_CONSUMER, c.topic, c.group + "-archive");
+        Grpc archiver = ordinary(c);
         c.see("receive", archiver.drain().stream().sorted().toList());
         put(producer, "session-3", 10, 11);
         c.see("of a new lite topic", archiver.drain());
         c.call("pull", () -> Case.bodies(c.cluster.reader.pull(c.queue(0), "*", 0, 32).getMsgFoundList()));
+    }
+
+    /** The messages 0 to 5 have the tags a, b, c, a, b and c. */
+    private static void filter(Case c, String kind, FilterExpression filter) throws Exception {
+        Grpc producer = create(c, kind.equals("wildcard") ? "+lite.sub.wildcard=true" : "");
+        Grpc reader = kind.equals("ordinary") ? ordinary(c) : reader(c);
+        if (kind.equals("subscriber")) {
+            Grpc.must(add(reader, null, SESSION));
+        } else if (kind.equals("wildcard")) {
+            Grpc.must(sync(reader, LiteSubscriptionAction.COMPLETE_ADD, null));
+        }
+        for (int number = 0; number < 6; number++) {
+            String tag = "abc".substring(number % 3, number % 3 + 1);
+            producer.store(producer.message("" + number, MessageType.LITE, system -> system.setLiteTopic(SESSION).setTag(tag))
+                .putUserProperties("number", "" + number));
+        }
+        c.see("selected", reader.drain(request -> request.setFilterExpression(filter)));
+        put(producer, SESSION, 6, 7);
+        c.see("then without a filter", reader.drain());
+    }
+
+    /** Returns a simple consumer of the parent, in a new group that is not bound. */
+    private static Grpc ordinary(Case c) throws Exception {
+        MqAdmin.must(MqAdmin.updateGroup(c, c.group + "-archive"));
+        return new Grpc(c).open(ClientType.SIMPLE_CONSUMER, c.topic, c.group + "-archive");
+    }
+
+    private static void expiredDelivery(Case c) throws Exception {
+        Grpc producer = create(c, "");
+        Grpc reader = reader(c);
+        Grpc.must(add(reader, null, SESSION));
+        put(producer, SESSION, 0, 2);
+        var briefly = GrpcReceives.BRIEFLY.andThen(request -> request.setAutoRenew(false));
+        var one = briefly.andThen(request -> request.setBatchSize(1));
+        c.see("first", reader.await(Case.SOON_S, one).toString());
+        c.see("again", reader.await(60, one).toString());
+        c.see("again with a new message", reader.await(60, briefly).toString());
+    }
+
+    private static void ordinaryConsumer(Case c) throws Exception {
+        put(create(c, ""), SESSION, 0, 2);
+        Grpc archiver = ordinary(c);
+        Message first = archiver.await(Case.SOON_S, request -> request.setBatchSize(1)).only();
+        c.see("while the first is held", archiver.receive().toString());
+        var request = archiver.ackOf(first);
+        request.getEntriesBuilder(0).setLiteTopic(SESSION);
+        archiver.see("acknowledgement with the lite topic", () -> archiver.stub().ackMessage(request.build()).getStatus());
+        request.getEntriesBuilder(0).clearLiteTopic();
+        archiver.see("acknowledgement without it", () -> archiver.stub().ackMessage(request.build()).getStatus());
+    }
+
+    /** Requests that do not fit the binding of their group. */
+    private static void binding(Case c) throws Exception {
+        create(c, "");
+        MqAdmin.topic(c, c.topic + "-other", "LITE", 1);
+        MqAdmin.topic(c, c.topic + "-normal", "NORMAL", 1);
+        MqAdmin.must(MqAdmin.updateGroup(c, c.group + "-unbound"));
+        Grpc reader = reader(c);
+        var request = SyncLiteSubscriptionRequest.newBuilder().addLiteTopicSet(SESSION).setTopic(Grpc.named(c.topic + "-normal"));
+        for (String suffix : List.of("", "-unbound")) {
+            reader.see("subscription to a NORMAL topic by group" + suffix, () -> reader.stub().syncLiteSubscription(
+                request.setGroup(Grpc.named(c.group + suffix)).build()).getStatus());
+        }
+        Grpc.must(add(reader, null, SESSION));
+        c.see("receive from another parent",
+            reader.receive(receive -> receive.getMessageQueueBuilder().setTopic(Grpc.named(c.topic + "-other"))).code());
+        c.see("settings of an ordinary consumer in a bound group", hasSettings(Grpc.simple(c)));
+        c.see("settings of a lite consumer in an unbound group",
+            hasSettings(new Grpc(c).open(ClientType.LITE_PUSH_CONSUMER, c.topic, c.group + "-unbound")));
+    }
+
+    private static boolean hasSettings(Grpc client) {
+        return client.welcome != null && client.welcome.hasSettings();
+    }
+
+    private static void lag(Case c) throws Exception {
+        Grpc producer = create(c, "");
+        Grpc reader = reader(c);
+        Grpc.must(add(reader, null, SESSION));
+        put(producer, SESSION, 0, 3);
+        seeLag(c, "before the first receive");
+        Grpc.must(reader.ack(reader.await(Case.SOON_S, request -> request.setBatchSize(1)).only()));
+        Message held = reader.await(Case.SOON_S, request -> request.setBatchSize(1)).only();
+        seeLag(c, "while the second is held");
+        Grpc.must(reader.ack(held));
+        c.see("rest", reader.drain());
+        seeLag(c, "at the end");
+    }
+
+    private static void seeLag(Case c, String when) throws Exception {
+        c.see("group " + when, c.admin.getLiteGroupInfo(c.broker, c.group, null, 20).getTotalLagCount());
+        c.see("parent " + when, GrpcReceives.lag(c));
+    }
+
+    private static void offsetsOfTheParent(Case c) throws Exception {
+        Grpc reader = consumed(c, "");
+        String copy = c.group + "-copy";
+        MqAdmin.must(MqAdmin.updateGroup(c, copy, "--attributes", "+lite.bind.topic=" + c.topic));
+        // The tool would look for the route of a retry topic, which a lite group does not have.
+        c.attempt("copy", () -> c.cluster.producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl()
+            .cloneGroupOffset(c.broker, c.group, copy, c.topic, true, Cluster.TIMEOUT_MS));
+        c.attempt("commit", () -> c.admin.updateConsumeOffset(c.broker, copy, c.queue(0), 2));
+        Grpc other = new Grpc(c).open(ClientType.LITE_PUSH_CONSUMER, c.topic, copy);
+        Grpc.must(other.stub().syncLiteSubscription(SyncLiteSubscriptionRequest.newBuilder().addLiteTopicSet(SESSION)
+            .setTopic(Grpc.named(c.topic)).setGroup(Grpc.named(copy)).build()).getStatus());
+        c.see("after the copy and the commit", other.drain());
+        c.attempt("reset of one queue", () -> c.admin.resetOffsetByQueueId(c.broker, c.group, c.topic, 0, 0));
+        c.attempt("reset", () -> c.admin.resetOffsetByTimestamp(c.topic, c.group, 1, true));
+        put(Grpc.producer(c), SESSION, 3, 4);
+        c.see("after the reset", reader.drain());
     }
 
     private static void invalid(Case c) throws Exception {

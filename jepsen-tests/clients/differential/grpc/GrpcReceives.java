@@ -81,9 +81,18 @@ final class GrpcReceives {
             Grpc consumer = filled(c, 21);
             Grpc.must(consumer.postpone(consumer.await(Case.SOON_S, request -> request.setBatchSize(1)).only(), 3600));
             c.see("acknowledged", consumer.drain().size());
-            c.see("lag", c.cluster.producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl()
-                .getConsumeStats(c.broker, c.group, c.topic, Cluster.TIMEOUT_MS).computeTotalDiff());
+            c.see("lag", lag(c));
         });
+        suite.waiting("receive.lag-of-held-messages", c -> {
+            c.see("held", filled(c, 3).await().toString());
+            c.see("lag", lag(c));
+        });
+    }
+
+    /** What {@code consumerProgress} shows for the case's group and topic. */
+    static long lag(Case c) throws Exception {
+        return c.cluster.producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl()
+            .getConsumeStats(c.broker, c.group, c.topic, Cluster.TIMEOUT_MS).computeTotalDiff();
     }
 
     /** Creates the topic with m0, m1 and so on in one queue, and the group. Returns a simple consumer. */
