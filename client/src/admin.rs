@@ -247,6 +247,8 @@ impl Admin {
         pub fn set_topic_retention(SetTopicRetentionRequest) -> RetentionResponse, "set topic retention";
         /// Returns the retained range of each log, and what keeps its oldest data.
         pub fn show_retention(ShowRetentionRequest) -> RetentionResponse, "show retention";
+        /// Returns what each broker group has on its disks, and what only in the bucket.
+        pub fn show_tiering(ShowTieringRequest) -> TieringResponse, "show tiering";
         /// Returns a page of the lite topics of a parent topic, with their subscribers.
         pub fn show_lite_topics(ShowLiteTopicsRequest) -> ShowLiteTopicsResponse, "show lite topics";
         /// Sets when the idle lite topics of a parent topic expire.

@@ -664,6 +664,33 @@ tests:
               description: "The loss of the cluster would lose them, and the log grows. `ledgermq doctor` gives the reason: docs/operate/archive.md"
               runbook: "docs/operate/runbooks.md#ledgermqarchivebehind"
 
+  - name: failing downloads and evictions raise their alerts, and a single failure none
+    interval: 30s
+    input_series:
+      - series: 'ledgermq_tiering_failed_downloads_total{group="group-1", instance="broker-1"}'
+        values: "0+20x20"
+      - series: 'ledgermq_tiering_failed_downloads_total{group="group-2", instance="broker-1"}'
+        values: "0x10 1x10"
+      - series: 'ledgermq_tiering_failing{group="group-1", instance="broker-1"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: LedgerMQEvictedMessagesUnreadable
+        exp_alerts:
+          - exp_labels: {severity: critical, group: group-1, instance: broker-1}
+            exp_annotations:
+              summary: "broker-1 cannot read the evicted messages of broker group group-1"
+              description: "`ledgermq doctor` gives the reason: docs/operate/tiering.md"
+              runbook: "docs/operate/runbooks.md#ledgermqevictedmessagesunreadable"
+      - eval_time: 7m
+        alertname: LedgerMQTieringFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, group: group-1, instance: broker-1}
+            exp_annotations:
+              summary: "broker-1 cannot evict or maintain the objects of broker group group-1"
+              description: "`ledgermq doctor` gives the reason: docs/operate/tiering.md"
+              runbook: "docs/operate/runbooks.md#ledgermqtieringfailing"
+
   - name: LedgerMQClockWrong fires while its cause lasts
     interval: 1m
     input_series:

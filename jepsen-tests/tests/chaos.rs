@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use ledgermq_client::{Client, ClientOptions, Message};
 use ledgermq_cluster::{Cluster, ClusterPlan};
 use ledgermq_jepsen_tests::bed::binary;
+use ledgermq_jepsen_tests::installation;
 use ledgermq_jepsen_tests::python::interpreter;
 
 /// Shows that a run had load. How many more operations fit into its time depends on the machine.
@@ -142,6 +143,20 @@ fn every_message_is_accounted_for_when_features_are_mixed() -> Result<()> {
     let aged = said.lines().filter(|line| line.starts_with("  segments: ") && !line.contains(" 0 "));
     ensure!(aged.count() > 0, "no seed has filled, moved and deleted a segment:\n{said}");
     Ok(std::fs::remove_dir_all(folder)?)
+}
+
+#[test]
+fn evicted_messages_outlast_a_faulty_bucket_when_features_are_mixed() -> Result<()> {
+    const SKIPPED: i32 = 77;
+    let program = installation::folder("operations/deployment").join("mixed_tiering.py");
+    let run = Command::new("python3").arg("-B").arg(program).arg(binary()?).output()?;
+    let (said, errors) = (text(&run.stdout), text(&run.stderr));
+    if run.status.code() == Some(SKIPPED) {
+        eprintln!("not run: {errors}");
+        return Ok(());
+    }
+    ensure!(run.status.success() && said.contains("\n  tiering: "), "{said}\n{errors}");
+    Ok(())
 }
 
 const DISKS_THAT_FAIL: &str = "/dev/fuse";

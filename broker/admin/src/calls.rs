@@ -41,6 +41,7 @@ macro_rules! admin_calls {
         show_topic_config(ShowTopicConfigRequest) -> TopicConfigResponse { plain topic_config::show }
         set_topic_retention(SetTopicRetentionRequest) -> RetentionResponse { audited retention::set }
         show_retention(ShowRetentionRequest) -> RetentionResponse { plain retention::show }
+        show_tiering(ShowTieringRequest) -> TieringResponse { plain retention::show_tiering }
         show_lite_topics(ShowLiteTopicsRequest) -> ShowLiteTopicsResponse { plain lite_topics::show }
         set_lite_topic(SetLiteTopicRequest) -> SetLiteTopicResponse { audited lite_topics::set }
 

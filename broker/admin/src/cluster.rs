@@ -205,6 +205,7 @@ outcomes! {
     Redriven(wire::RedriveDeadLettersResponse),
     ResetPreview(wire::ResetPreview),
     Retention(wire::RetentionPart),
+    Tiering(wire::TieringPart),
     ScannedBodies(wire::ScannedBodies),
     SearchedStep(wire::SearchedStep),
     Skipped(wire::SkippedInQueue),

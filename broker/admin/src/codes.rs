@@ -30,6 +30,9 @@ stable_codes! {
     ReplicaStalled "replica_stalled",
     OperationStalled "operation_stalled",
     ReplicaIncomplete "replica_incomplete",
+    EvictedUnreadable "evicted_unreadable",
+    TieringFailing "tiering_failing",
+    TieringDependsOnSource "tiering_depends_on_source",
     ArchiveFailing "archive_failing",
     ArchiveBehind "archive_behind",
     NodeDraining "node_draining",
@@ -62,6 +65,7 @@ stable_codes! {
     TimeJumped "time_jumped",
     UpgradePending "upgrade_pending",
     LeaderOutsideZone "leader_outside_zone",
+    TieringReturning "tiering_returning",
     ArchiveGap "archive_gap",
     ArchiveCurrent "archive_current",
     GroupStandby "group_standby",
@@ -118,6 +122,7 @@ impl Problem {
             | Self::TimeJumped
             | Self::UpgradePending
             | Self::LeaderOutsideZone
+            | Self::TieringReturning
             | Self::ArchiveGap
             | Self::ArchiveCurrent
             | Self::GroupStandby

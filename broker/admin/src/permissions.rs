@@ -68,6 +68,7 @@ permissions! {
     ListTopicPageRequest: |_| ListTopics;
     SetTopicRetentionRequest: |it| UpdateTopic(&it.topic);
     ShowRetentionRequest: |it| if it.topic.is_empty() { InspectCluster } else { InspectTopic(&it.topic) };
+    ShowTieringRequest: |it| if it.topic.is_empty() { InspectCluster } else { InspectTopic(&it.topic) };
     ShowLiteTopicsRequest: |it| InspectTopic(&it.topic);
     SetLiteTopicRequest: |it| UpdateTopic(&it.topic);
 

@@ -27,6 +27,7 @@ mod chunk_file;
 mod group;
 mod json_file;
 mod list;
+mod objects;
 mod run;
 pub mod series;
 mod store;

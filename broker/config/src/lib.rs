@@ -12,6 +12,7 @@
 //! | `[[nodes]]`, `[[groups]]` | all nodes of the cluster; all groups with their members |
 //! | `[storage]`, `[raft]` | disk and timing |
 //! | `[archive]` | the continuous copy in a bucket or a directory |
+//! | `[tiering]` | old messages that are only in a bucket |
 //! | `[topics]`, `[consumer_groups]`, `[transactions]`, `[route]`, `[tls]` | what clients get |
 //! | `[peer_tls]` | how nodes know each other; nameservers have the same |
 //! | `[failover]` | how clients of RocketMQ 4 move to another node |
@@ -28,6 +29,7 @@ mod kafka;
 mod members;
 mod mqtt;
 mod shared;
+mod tiering;
 mod topics;
 mod transactions;
 mod web;
@@ -54,6 +56,7 @@ pub use self::failover::FailoverSection;
 pub use self::members::{GroupEntry, NodeEntry, is_zone};
 pub use self::mqtt::MqttSection;
 pub use self::shared::SHARED_KEYS;
+pub use self::tiering::TieringSection;
 pub use self::topics::TopicsSection;
 pub use self::transactions::TransactionsSection;
 pub use self::web::WebSection;
@@ -72,7 +75,7 @@ pub const RAFT_THREADS_MAX: usize = 16;
 /// apart, since each uses some ports beside its first.
 pub const REMOTING_PORT_STEP: u32 = 10;
 /// The texts of the modules that declare the keys, from whose comments the manual is made.
-pub const SOURCES: [&str; 15] = [
+pub const SOURCES: [&str; 16] = [
     include_str!("lib.rs"),
     access::SOURCE,
     archive::SOURCE,
@@ -81,6 +84,7 @@ pub const SOURCES: [&str; 15] = [
     failover::SOURCE,
     members::SOURCE,
     mqtt::SOURCE,
+    tiering::SOURCE,
     topics::SOURCE,
     transactions::SOURCE,
     web::SOURCE,
@@ -103,6 +107,7 @@ pub struct BrokerConfig {
     pub advertise: AdvertiseSection,
     pub storage: StorageSection,
     pub archive: ArchiveSection,
+    pub tiering: TieringSection,
     pub topics: TopicsSection,
     pub consumer_groups: ConsumerGroupsSection,
     pub transactions: TransactionsSection,
@@ -291,6 +296,7 @@ impl Default for BrokerConfig {
             advertise: AdvertiseSection::default(),
             storage: StorageSection::default(),
             archive: ArchiveSection::default(),
+            tiering: TieringSection::default(),
             topics: TopicsSection::default(),
             consumer_groups: ConsumerGroupsSection::default(),
             transactions: TransactionsSection::default(),
@@ -445,6 +451,7 @@ impl BrokerConfig {
         }
         self.validate_storage()?;
         self.validate_archive()?;
+        self.validate_tiering()?;
         self.consumer_groups.validate()?;
         self.topics.validate(self.storage.segment_size_bytes)?;
         self.transactions.validate()?;

@@ -75,6 +75,22 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "Broker 组 {group} 的 Leader 是节点 {node}，不在首选可用区 {detail}。",
             "该可用区的成员恢复健康后 Leader 会自动迁回，除非曾手动转移，或 `balancer.enabled` 为 false。"
         ),
+        Problem::EvictedUnreadable => texts!(
+            "节点 {node} 无法读取 {group} 已迁出的消息：{detail}。",
+            "请检查存储桶和 `[tiering]`。缺失或损坏的对象须从存储桶的历史版本或副本恢复，切勿删除。读取方会重试，本地消息不受影响。"
+        ),
+        Problem::TieringFailing => texts!(
+            "节点 {node} 上 {group} 的分层存储失败：{detail}。",
+            "请检查存储桶和 `[tiering]`。Broker 会持续重试，并保留无法迁出的消息，直到磁盘写满。"
+        ),
+        Problem::TieringDependsOnSource => texts!(
+            "{group} 仍从 {detail} 读取已迁出的消息。",
+            "请勿删除该位置。对象全部复制到 `tiering.url` 后，此警告会消失。"
+        ),
+        Problem::TieringReturning => texts!(
+            "节点 {node} 尚未下载完 {group} 已迁出的消息。",
+            "在所有节点都不再报告此提示之前，请保留存储桶及其凭据。"
+        ),
         Problem::ArchiveFailing => texts!(
             "节点 {node} 无法使用 {group} 的归档：{detail}。",
             "请检查存储桶和 `[archive]`。Broker 会持续重试，并保留尚未归档的日志，直到磁盘将满。"

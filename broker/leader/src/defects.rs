@@ -23,6 +23,16 @@ pub enum Defect {
     LiveMemberExpired,
     /// The heartbeats of a Kafka group's members do not count.
     SessionNotRenewed,
+    /// Messages are evicted when their objects are reserved, before the upload.
+    EvictedOnReservation,
+    /// An uploaded object is not read back.
+    UploadNotVerified,
+    /// Objects with retained messages are deleted.
+    LiveObjectDeleted,
+    /// An unused object is deleted at once.
+    DeletedWithoutDelay,
+    /// The log forgets unused objects before they are deleted.
+    ForgottenBeforeDeletion,
 }
 
 #[cfg(feature = "defects")]

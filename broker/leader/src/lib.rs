@@ -8,7 +8,7 @@
 //! | [`defects`], [`memory`], [`metrics`], [`agreement`] | of the whole process: injected bugs, the allocator, counters, the agreed time |
 //! | `kernel`, `traffic` | proposals, the read barrier, long polls and records; the samples of rates and lag |
 //! | `consumers`, `timers`, `transactions`, `access` | consumer groups and filters; delayed messages; half messages; users and quotas |
-//! | `topics`, `audit_log`, `messages`, `retention` | topics and their settings; audit events; queries; expiry and compaction |
+//! | `topics`, `audit_log`, `messages`, `retention` | topics and their settings; audit events; queries; expiry, compaction and eviction |
 //! | `offsets`, `produce`, `directory`, `backup` | pulls and commits; sends; the directory and the partition catalog; cuts |
 //! | `coordinator`, `record_batches` | members, locks and modes of consumer groups; fetches and seeks |
 //! | `delivery`, `kafka`, `mqtt` | receives, acknowledgements and dead letters; what only these protocols need |
@@ -64,6 +64,8 @@ pub use hosted::executor::Executor;
 pub use hosted::{HostedGroup, roster};
 pub use kernel::Parts;
 pub use kernel::blocking::Blocking;
+pub use kernel::bucket::cache::BlockCache;
+pub use kernel::bucket::{BucketCall, Buckets, Tiering, TieringSettings};
 pub use kernel::errors::Ended;
 pub use kernel::figures::Consumption;
 pub use kernel::records::Records;
@@ -71,5 +73,6 @@ pub use kernel::settings::{AutoCreation, EntryLimits, RetentionSettings, Setting
 pub use kernel::waiters::{PollingFull, WaiterCount, Waiters};
 pub use retention::expiry::RetentionPass;
 pub use retention::size_limit::retained_snapshots_max;
+pub use retention::tiering::TieringStatus;
 pub use topics::naming::{consumer_group as describe_consumer_group, describe_view as describe_topic};
 pub use traffic::History;

@@ -98,6 +98,10 @@ pub enum Answer {
     Relocated(bool),
     /// The number of seals that took effect.
     Sealed(u32),
+    /// The number of the first object.
+    Reserved(u64),
+    /// The number of sections that took effect.
+    Evicted(u32),
     /// Where the record is.
     Copied(PhysicalOffset),
     Joined(JoinOutcome),

@@ -91,6 +91,12 @@ pub enum Defect {
     SealHoldsNothing,
     /// Kept files take effect without a sync.
     KeptFileNotSynced,
+    /// An evicted object lacks a message of its section.
+    ObjectLacksMessage,
+    /// An object becomes unused with the first of its sections that expires.
+    UnusedTooEarly,
+    /// The objects of an interrupted eviction stay reserved.
+    ReservationNeverEnds,
     /// A new replica gets a snapshot without the kept files.
     CopyLacksKeptFiles,
     /// A new leader has committed offsets of a while ago.

@@ -166,7 +166,7 @@ pub use machine::digest::StateDigest;
 pub use machine::{
     BrokerState, CHECKPOINT_BYTES, CheckpointError, CheckpointMode, OpenStateError, StateConfig,
 };
-pub use message::address::is_kept;
+pub use message::address::{is_evicted, is_kept};
 pub use mqtt::queries::DeviceStats;
 pub use mqtt::results::{BindOutcome, ConnectOutcome, PublishOutcome, SubscribeOutcome};
 pub use mqtt::retained::Retained;
@@ -179,12 +179,18 @@ pub use proposal::{Proposal, ResultOf, Typed};
 pub use retention::plans::{CarryPlan, LogPins, Pinned};
 pub use retention::queue_sizes::QueueSizes;
 pub use retention::relocation::evacuation::{Mobility, Occupant, QueuePart};
+pub use retention::relocation::eviction::{EvictionPlanning, Evictor, PackedObject};
 pub use retention::relocation::plan::Planning;
 pub use retention::relocation::relocator::{RelocationStep, Relocator};
 pub use retention::relocation::sealer::{SealError, SealLimits, SealStep, Sealer};
 pub use retention::relocation::{RelocationError, RelocationLimits};
 pub use routing::queries::{EndedView, Growth, PlacementView};
 pub use routing::removal::Removal;
+pub use storage::evicted::needed::NeededObjects;
+pub use storage::evicted::object::{EvictedObject, Location, ObjectRef, ObjectStatus};
+pub use storage::evicted::reads::{EvictedAmount, EvictedObjects, ObjectCache, is_pending};
+pub use storage::evicted::returning::Returning;
+pub use storage::evicted::search::{SectionBatch, UNPAGED_SECTIONS_MAX};
 pub use storage::kept::KeptFiles;
 pub use storage::kept::copy::sections_of_copy;
 pub use storage::kept::file::KeptError;

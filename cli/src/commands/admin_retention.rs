@@ -131,7 +131,67 @@ pub async fn show(admin: &Admin, topic: Option<String>) -> anyhow::Result<(Strin
         }
         text = format!("{text}\n\n{unread}");
     }
-    Ok((text, as_json(&answer)))
+    let mut json = as_json(&answer);
+    // A broker of an earlier release does not know the call.
+    match admin.show_tiering(wire::ShowTieringRequest { topic: topic.clone() }).await {
+        Ok(tiering) if tiering.parts.iter().any(is_tiered) => {
+            text = format!("{text}\n\n{}", tiering_text(&tiering.parts, &topic));
+            json["tiering"] = tiering.parts.iter().map(tiering_json).collect();
+        }
+        Ok(_) => {}
+        Err(error) => crate::output::note(format_args!("what is in a bucket is not shown: {error}")),
+    }
+    Ok((text, json))
+}
+
+fn is_tiered(part: &wire::TieringPart) -> bool {
+    !part.local_window.is_empty() || part.evicted_bytes + part.returning_bytes > 0
+}
+
+fn tiering_text(parts: &[wire::TieringPart], topic: &str) -> String {
+    let bytes = human::bytes_unless_piped;
+    let mut groups = table(&["group", "local window", "local", "in the bucket", "objects", "location"]);
+    let mut of_topic = table(&["group", "local messages", "messages in the bucket", "size in the bucket"]);
+    let mut notes = String::new();
+    for part in parts {
+        let (group, window) = (&part.group, Some(part.local_window.as_str()).filter(|of| !of.is_empty()));
+        groups.add_row([
+            group.clone(),
+            window.unwrap_or("off").to_owned(),
+            bytes(part.local_bytes),
+            bytes(part.evicted_bytes + part.returning_bytes),
+            part.objects.to_string(),
+            part.location.clone(),
+        ]);
+        of_topic.add_row([
+            group.clone(),
+            part.topic_local_messages.to_string(),
+            part.topic_evicted_messages.to_string(),
+            bytes(part.topic_evicted_bytes),
+        ]);
+        if !part.sources.is_empty() {
+            let (size, sources) = (indicatif::HumanBytes(part.source_bytes), part.sources.join(" and "));
+            notes += &format!("\n{group} still reads {size} from {sources}; do not delete that");
+        }
+        if part.returning_bytes > 0 {
+            notes += &format!(
+                "\nthe leader of {group} has yet to download {}",
+                indicatif::HumanBytes(part.returning_bytes)
+            );
+        }
+    }
+    if topic.is_empty() { format!("{groups}{notes}") } else { format!("{groups}{notes}\n\n{of_topic}") }
+}
+
+fn tiering_json(part: &wire::TieringPart) -> Value {
+    json!({
+        "group": part.group, "local_window": part.local_window, "location": part.location,
+        "local_bytes": part.local_bytes, "evicted_bytes": part.evicted_bytes, "objects": part.objects,
+        "unused_bytes": part.unused_bytes, "returning_bytes": part.returning_bytes,
+        "sources": part.sources, "source_bytes": part.source_bytes,
+        "topic_local_messages": part.topic_local_messages,
+        "topic_evicted_messages": part.topic_evicted_messages, "topic_evicted_bytes": part.topic_evicted_bytes,
+    })
 }
 
 fn oldest(part: &wire::RetentionPart) -> String {

@@ -29,14 +29,17 @@ pub struct BucketArgs {
 impl BucketArgs {
     /// `defaults` gives the options that are absent.
     pub fn open(&self, location: &Path, defaults: &ArchiveSection) -> anyhow::Result<Store> {
+        Ok(Store::open(location, &self.access(defaults))?)
+    }
+
+    pub fn access(&self, defaults: &ArchiveSection) -> BucketAccess {
         let defaults = bucket_access(defaults);
-        let access = BucketAccess {
+        BucketAccess {
             endpoint: self.s3_endpoint.clone().unwrap_or(defaults.endpoint),
             region: self.s3_region.clone().unwrap_or(defaults.region),
             credentials: self.s3_credentials.clone().unwrap_or(defaults.credentials),
             ca: self.s3_ca.clone().unwrap_or(defaults.ca),
-        };
-        Ok(Store::open(location, &access)?)
+        }
     }
 }
 

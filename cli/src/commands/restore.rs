@@ -1,17 +1,17 @@
 //! `ledgermq restore`: a backup or an archive into the data directory of a broker that has never run.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use ledgermq_backup::{Backup, GroupBackup, Layout, Store};
+use ledgermq_backup::{Backup, BucketAccess, GroupBackup, Layout, Store};
 use ledgermq_broker::BrokerConfig;
-use ledgermq_broker::config::AccessMode;
+use ledgermq_broker::config::{AccessMode, TieringSection};
 use ledgermq_broker::process::restore::{
-    self, AccessChange, LaterAccessChanges, Restored, Span, Target, restore,
+    self, AccessChange, Evicted, LaterAccessChanges, RestoreError, Restored, Span, Target, restore,
 };
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::printable::one_line;
@@ -28,6 +28,17 @@ const BAR_INTERVAL: Duration = Duration::from_millis(200);
 /// Without a terminal, the progress is a line after this many of those intervals.
 const INTERVALS_PER_LINE: u32 = 50;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum EvictedCheck {
+    /// Download and verify every object.
+    Content,
+    /// List the objects, and compare their sizes.
+    Sizes,
+}
+
+/// The result as text and as JSON, and the evicted objects of each broker group, which are not verified yet.
+type Checked = (String, Value, Vec<(u32, Evicted)>);
+
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// Directory or s3://BUCKET/PREFIX of a backup or an archive. It is not modified. The bucket options default to
@@ -43,6 +54,9 @@ pub struct RestoreArgs {
     /// Verify every byte and that no retained message is missing, and print the times that can be restored.
     #[arg(long, conflicts_with = "until")]
     check: bool,
+    /// How `--check` verifies the messages that tiering has evicted to a bucket [default: content].
+    #[arg(long, value_enum, value_name = "HOW", requires = "check")]
+    evicted: Option<EvictedCheck>,
     /// The series to use, as the error names it, where two histories of a broker group were archived at once. May be repeated.
     #[arg(long, value_name = "SERIES")]
     series: Vec<String>,
@@ -73,7 +87,10 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
     let watched = from.clone();
     let progress = std::thread::spawn(move || show_progress(&watched, &stopped));
     let result = if arguments.check {
-        check_live(&from)
+        match check_live(&from) {
+            Ok(checked) => check_evicted(&arguments, &config, &from, checked).await,
+            Err(error) => Err(error),
+        }
     } else {
         let target = Target {
             until: arguments.until,
@@ -118,7 +135,7 @@ fn show_progress(store: &Store, stopped: &mpsc::Receiver<()>) {
 }
 
 /// Starts again if the leaders' retention has deleted what it was about to read.
-fn check_live(from: &Store) -> anyhow::Result<(String, Value)> {
+fn check_live(from: &Store) -> anyhow::Result<Checked> {
     let open = || {
         let backup = restore::open(from, Target::default())?;
         let ended = if backup.layout == Layout::Archive { Backup::ended_series(from)? } else { Vec::new() };
@@ -139,7 +156,7 @@ fn check_live(from: &Store) -> anyhow::Result<(String, Value)> {
     }
 }
 
-fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result<(String, Value)> {
+fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result<Checked> {
     let is_archive = backup.layout == Layout::Archive;
     let earlier = Vec::from_iter(backup.removed.iter().filter(|_| is_archive).chain(ended));
     let all = || backup.groups.iter().chain(earlier.iter().copied());
@@ -151,7 +168,9 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
     }
     restore::check_objects(backup, None)?;
     from.expect(all().map(|saved| saved.bytes()).sum());
-    all().try_for_each(restore::check)?;
+    let evicted = backup.groups.iter().map(|saved| anyhow::Ok((saved.id(), restore::check(saved)?)));
+    let evicted = evicted.collect::<Result<_, _>>()?;
+    earlier.iter().try_for_each(|saved| restore::check(saved).map(drop))?;
     let Span { from_ms, to_ms, cut_ms, warning } = restore::span(backup)?;
     if let Some(warning) = warning {
         anyhow::bail!("every object is intact, but a restore would be incomplete: {warning}");
@@ -180,6 +199,52 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
         "cluster": cluster, "groups": groups, "cut_ms": cut_ms, "from_ms": from_ms, "to_ms": to_ms,
         "earlier": earlier_groups, "warnings": backup.warnings, "restore_bytes": restore_bytes,
     });
+    Ok((text, value, evicted))
+}
+
+async fn check_evicted(
+    arguments: &RestoreArgs,
+    config: &BrokerConfig,
+    from: &Store,
+    (mut text, mut value, mut groups): Checked,
+) -> anyhow::Result<(String, Value)> {
+    let count: usize = groups.iter().map(|(_, of)| of.count()).sum();
+    let bytes: u64 = groups.iter().map(|(_, of)| of.bytes()).sum();
+    if count == 0 {
+        return Ok((text, value));
+    }
+    output::note(format_args!("checking {count} objects with {} of evicted messages", HumanBytes(bytes)));
+    let open = |url: &str| {
+        let TieringSection { endpoint, region, credentials, ca, .. } = config.tiering.clone();
+        let store = match credentials.is_empty() {
+            true => arguments.bucket.open(Path::new(url), &config.archive),
+            false => Store::open(Path::new(url), &BucketAccess { endpoint, region, credentials, ca })
+                .map_err(Into::into),
+        };
+        store.map_err(|error| RestoreError::Refused(format!("the evicted messages are in {url}: {error:#}")))
+    };
+    let downloads = arguments.evicted != Some(EvictedCheck::Sizes);
+    let mut faults = 0;
+    for (id, evicted) in &mut groups {
+        evicted.verify(open, downloads).await?;
+        if evicted.faults().len() > 0 {
+            let now = restore::open(from, Target::default())?;
+            now.groups.iter().filter(|of| of.id() == *id).try_for_each(|of| evicted.catch_up(of))?;
+        }
+        evicted.faults().for_each(output::note);
+        faults += evicted.faults().len();
+    }
+    anyhow::ensure!(
+        faults == 0,
+        "{faults} of {count} objects with evicted messages are missing or damaged; put them back from a version or a \
+         replica of the bucket, because nothing else has their messages"
+    );
+    let verified = if downloads { "are intact" } else { "have the right sizes" };
+    text += &format!(
+        "\nit depends on {count} objects with {} of evicted messages, which {verified}",
+        HumanBytes(bytes)
+    );
+    value["evicted"] = json!({ "objects": count, "bytes": bytes, "downloaded": downloads });
     Ok((text, value))
 }
 

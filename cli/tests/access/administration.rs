@@ -84,6 +84,8 @@ rows! {
     set_topic_retention CHANGE_TOPIC, SetTopicRetentionRequest { topic: made(), retention_ms: Some(60_000) };
     show_retention LOOK_AT_TOPIC, ShowRetentionRequest { topic: made() };
     show_retention LOOK_AT_CLUSTER, ShowRetentionRequest {};
+    show_tiering LOOK_AT_TOPIC, ShowTieringRequest { topic: made() };
+    show_tiering LOOK_AT_CLUSTER, ShowTieringRequest {};
     show_lite_topics LOOK_AT_TOPIC, ShowLiteTopicsRequest { topic: made() };
     set_lite_topic CHANGE_TOPIC, SetLiteTopicRequest { topic: made() };
     query_messages READ_TOPIC, QueryMessagesRequest { topic: made(), by: Some(By::Key(made())) };

@@ -109,6 +109,14 @@ metrics! {
         gauge ledgermq_archive_failing(group) "1 while this node's last use of the archive has failed."
         gauge ledgermq_archive_gaps(group) "Periods within the retention that cannot be restored. Only on the leader."
     }
+    "Tiering" {
+        gauge ledgermq_evicted_bytes(group) "Size of the objects that hold the only copy of retained messages."
+        gauge ledgermq_tiering_source_bytes(group) "The part of them that a restored or recovered group has yet to copy."
+        gauge ledgermq_tiering_returning_bytes(group) "What this replica has yet to download after tiering was switched off."
+        gauge ledgermq_tiering_failing(group) "1 while this node cannot evict, copy, delete or return objects."
+        counter ledgermq_tiering_downloaded_bytes_total(group) "Bytes downloaded for readers of evicted messages."
+        counter ledgermq_tiering_failed_downloads_total(group) "Downloads for those readers that failed."
+    }
     "Replication" {
         counter ledgermq_replica_repairs_total(group) "Logs set aside since the process started."
         gauge ledgermq_group_open(group) "1 while the replica is open; 0 while it opens or awaits repair."

@@ -143,6 +143,9 @@ pub const MESSAGE_ENDS: FeatureLevel = FeatureLevel::new(5);
 /// (`broker/state/src/delivery/lite_parents.rs`).
 pub const LITE_POSITIONS: FeatureLevel = FeatureLevel::new(5);
 
+/// Old messages leave the disks for a bucket (`broker/state/src/storage/evicted`).
+pub const TIERING: FeatureLevel = FeatureLevel::new(5);
+
 /// The options of a consumer group say where it starts (`common/types/src/group_config.rs`).
 pub const GROUP_STARTS: FeatureLevel = FeatureLevel::new(5);
 

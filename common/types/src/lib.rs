@@ -18,6 +18,7 @@ pub mod headers;
 pub mod ids;
 pub mod input;
 pub mod limits;
+pub mod local_window;
 pub mod message;
 pub mod name_rules;
 pub mod names;

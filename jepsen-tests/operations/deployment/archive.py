@@ -99,11 +99,11 @@ class Cluster:
         self.config(0).write_text(text)
         return [self.binary, "restore", "--from", URL, *self.options(0), *more]
 
-    def wait_archived(self) -> None:
+    def wait_archived(self, *more: str) -> None:
         now_ms = time.time() * 1000
 
         def is_reached() -> bool:
-            status, output, _ = sandbox.attempt(*self.restore("--check", "--json"))
+            status, output, _ = sandbox.attempt(*self.restore("--check", "--json", *more))
             return status == 0 and json.loads(output)["to_ms"] >= now_ms
 
         wait_for("the archive to catch up", is_reached)

@@ -49,9 +49,9 @@ class Bucket:
     def attempt(self, method: str, path: str) -> bool:
         return sandbox.attempt(*self.curl(method, path))[0] == 0
 
-    def keys(self) -> list[str]:
+    def keys(self, prefix: str = "") -> list[str]:
         """The first 1,000."""
-        return re.findall(r"<Key>(.*?)</Key>", run(*self.curl("GET", "?list-type=2")))
+        return re.findall(r"<Key>(.*?)</Key>", run(*self.curl("GET", f"?list-type=2&prefix={prefix}")))
 
     def get(self, key: str) -> bytes:
         run(*self.curl("GET", f"/{key}"), "--output", WORK / "object")

@@ -13,6 +13,7 @@
 //! | [`Defect::OwedReleased`] | the log is kept for half messages and timers, or they are carried |
 //! | [`Defect::OwnProducersOnly`] | any producer of the topic is asked about a half, through whatever node |
 //! | [`Defect::Product`] | those of the state machine that need no more than a name: [`PRODUCT`] |
+//! | [`Defect::Leader`] | those of the leader that need no more than a name: see [`EVICTION`] |
 //! | [`Defect::Store`] | those of the log and of replication: [`STORE`] |
 //!
 //! What no simulated fault reaches (bytes that rot) is tried by `tests/store.rs`.
@@ -52,6 +53,8 @@ pub enum Defect {
     OwnProducersOnly,
     /// One of [`PRODUCT`], [`RECORD_BATCHES`] or [`DEVICES`].
     Product(Broken),
+    /// One of the leader, such as those in [`EVICTION`].
+    Leader(BrokenLeader),
     /// One of the log and of replication, such as those in [`STORE`].
     Store(BrokenStore),
 }
@@ -149,11 +152,31 @@ pub const STORE: [BrokenStore; 18] = [
     BrokenStore::PredecessorForgotten,
 ];
 
+/// Bugs that [`crate::cluster::eviction`] detects, each with words of its violation.
+pub const EVICTION: [(Defect, &str); 8] = [
+    (Defect::Leader(BrokenLeader::EvictedOnReservation), "is live and missing"),
+    (Defect::Leader(BrokenLeader::UploadNotVerified), "is live and damaged"),
+    (Defect::Product(Broken::ObjectLacksMessage), "is lost"),
+    (Defect::Leader(BrokenLeader::LiveObjectDeleted), "is deleted while it is needed"),
+    (Defect::Product(Broken::UnusedTooEarly), "is deleted while it is needed"),
+    (Defect::Leader(BrokenLeader::DeletedWithoutDelay), "is deleted before its delay"),
+    (Defect::Leader(BrokenLeader::ForgottenBeforeDeletion), "the log does not know it"),
+    (Defect::Product(Broken::ReservationNeverEnds), "stay Reserved"),
+];
+
+/// Breaks the product on this thread, or repairs it.
+pub(crate) fn activate(defect: Option<Defect>) {
+    ledgermq_state::defects::activate(defect.and_then(Defect::in_the_product));
+    ledgermq_broker::defects::activate(defect.and_then(Defect::in_the_leader));
+    ledgermq_raft_store::defects::activate(defect.and_then(Defect::in_the_store));
+}
+
 impl Defect {
     /// The name a person calls it by.
     pub fn name(self) -> String {
         match self {
             Self::Product(broken) => format!("{broken:?}"),
+            Self::Leader(broken) => format!("{broken:?}"),
             Self::Store(broken) => format!("{broken:?}"),
             other => format!("{other:?}"),
         }
@@ -200,7 +223,7 @@ impl Defect {
             Self::OpenBeforeClosed => Some(Broken::OpenBeforeClosed),
             Self::RepeatByNewGeneration => Some(Broken::RepeatByNewGeneration),
             Self::Product(broken) => Some(broken),
-            Self::Store(_) => None,
+            Self::Leader(_) | Self::Store(_) => None,
         }
     }
 
@@ -209,6 +232,7 @@ impl Defect {
         match self {
             Self::OpenBeforeClosed => Some(BrokenLeader::NothingClosed),
             Self::OwedReleased => Some(BrokenLeader::OwedReleased),
+            Self::Leader(broken) => Some(broken),
             _ => None,
         }
     }

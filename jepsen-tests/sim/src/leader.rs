@@ -93,6 +93,7 @@ impl Leader {
         let clock: Arc<dyn Clock> = Arc::new(clock);
         let metrics = Arc::new(Metrics::default());
         let hosted = HostedGroup::new(Parts {
+            tiering: None,
             name: group_name(),
             group: running.group.clone(),
             records: Arc::new(Kept { group: running.group.clone(), oracle: oracle.clone() }),

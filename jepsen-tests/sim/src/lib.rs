@@ -31,7 +31,7 @@
 //! | `oracle`, `model` | what may not happen |
 //! | `audit` | looks into disks and replicas |
 //! | `defect` | broken builds that must be detected |
-//! | `cluster` | several broker groups, with a crash after each step of each operation |
+//! | `cluster` | several broker groups, with a crash after each step of each operation, or of an eviction |
 
 mod audit;
 mod background;
@@ -92,18 +92,14 @@ pub fn run_seed(seed: u64, options: Options) -> Outcome {
     let oracle = Oracle::new(Trace::new(options.prints_trace));
     let (mut power_losses_of_all, mut replacements) = (0, 0);
     PANIC_TEXT.set(Some(String::new()));
-    ledgermq_state::defects::activate(options.defect.and_then(Defect::in_the_product));
-    ledgermq_broker::defects::activate(options.defect.and_then(Defect::in_the_leader));
-    ledgermq_raft_store::defects::activate(options.defect.and_then(Defect::in_the_store));
+    defect::activate(options.defect);
     let run = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(Plan::draw(seed), oracle.clone(), options.defect);
         world.run();
         power_losses_of_all = world.power_losses_of_all;
         replacements = world.replacements;
     }));
-    ledgermq_state::defects::activate(None);
-    ledgermq_broker::defects::activate(None);
-    ledgermq_raft_store::defects::activate(None);
+    defect::activate(None);
     let panic_text = PANIC_TEXT.take().unwrap_or_default();
     if run.is_err() || !panic_text.is_empty() {
         oracle.violate(format_args!("a panic: {panic_text}"));

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use ledgermq_sim::cluster::{self, Crash, Victim};
-use ledgermq_sim::defect::{DEVICES, Defect, PRODUCT, RECORD_BATCHES, STORE};
+use ledgermq_sim::cluster::{self, Crash, Victim, eviction};
+use ledgermq_sim::defect::{DEVICES, Defect, EVICTION, PRODUCT, RECORD_BATCHES, STORE};
 use ledgermq_sim::oracle::Tallies;
 use ledgermq_sim::plan::Plan;
 use ledgermq_sim::{Options, run_seed};
@@ -391,5 +391,39 @@ fn several_groups_survive_a_crash_after_every_step() {
         if report.crashes.is_empty() {
             break;
         }
+    }
+}
+
+fn evict(seed: u64) -> eviction::Report {
+    let report = eviction::run(seed, None).unwrap_or_else(|violation| panic!("{violation:#}"));
+    println!("seed {seed}: {report:?}");
+    assert!(report.crashes.len() == eviction::STEPS.len() && report.downloads > 0, "{report:?}");
+    report
+}
+
+#[test]
+fn evicted_messages_outlast_a_power_failure_at_each_step_of_an_eviction() {
+    assert!(evict(1).altered_uploads > 0, "the bucket has altered no upload");
+}
+
+/// `LEDGERMQ_SIM_SEED` is the first seed, and `LEDGERMQ_SIM_SEEDS` their number.
+#[test]
+fn evictions_survive_a_crash_after_every_step() {
+    let first = number("LEDGERMQ_SIM_SEED").unwrap_or(2);
+    assert_eq!(evict(first), evict(first), "the run does not replay");
+    for seed in (first..first + number("LEDGERMQ_SIM_SEEDS").unwrap_or(SEEDS_DEFAULT)).skip(1) {
+        evict(seed);
+    }
+}
+
+#[test]
+fn every_bug_in_an_eviction_is_detected() {
+    let wanted = chosen(EVICTION.map(|(defect, _)| defect));
+    for (defect, symptom) in EVICTION.into_iter().filter(|(defect, _)| wanted.contains(defect)) {
+        // These seeds pass without the bug, in the tests above.
+        let violation = (1..SEEDS_DEFAULT).find_map(|seed| eviction::run(seed, Some(defect)).err());
+        let violation = format!("{:#}", violation.unwrap_or_else(|| panic!("{defect:?} is not detected")));
+        println!("{}: {violation}", defect.name());
+        assert!(violation.contains(symptom), "{defect:?}: {violation}");
     }
 }

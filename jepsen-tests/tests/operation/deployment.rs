@@ -79,3 +79,13 @@ fn no_fault_of_a_bucket_leaves_a_silent_gap() -> Result<()> {
 fn a_bucket_that_stays_down_does_not_fill_the_disk() -> Result<()> {
     run("archive.py full-disk")
 }
+
+#[test]
+fn evicted_messages_outlast_the_faults_of_a_bucket_and_the_loss_of_all_disks() -> Result<()> {
+    run("tiering.py faults")
+}
+
+#[test]
+fn every_protocol_reads_evicted_messages_after_a_failover_a_recovery_and_a_restore() -> Result<()> {
+    run("tiering.py history")
+}

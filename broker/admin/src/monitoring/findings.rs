@@ -82,6 +82,25 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
              `balancer.enabled` is false."
                 .to_owned(),
         ),
+        Problem::EvictedUnreadable => (
+            format!("Node {node} cannot read evicted messages of {group}: {detail}."),
+            "Check the bucket and `[tiering]`. Put a missing or damaged object back from a version or a replica of the \
+             bucket, and never delete one. Readers retry, and local messages are not affected."
+                .to_owned(),
+        ),
+        Problem::TieringFailing => (
+            format!("Tiering of {group} fails on node {node}: {detail}."),
+            "Check the bucket and `[tiering]`. The broker retries, and keeps what it cannot evict until its disk is full."
+                .to_owned(),
+        ),
+        Problem::TieringDependsOnSource => (
+            format!("{group} still reads {} MiB of evicted messages from {detail}.", count.div_ceil(1 << 20)),
+            "Do not delete that location. This warning ends when the objects are copied to `tiering.url`.".to_owned(),
+        ),
+        Problem::TieringReturning => (
+            format!("Node {node} has yet to download {} MiB of evicted messages of {group}.", count.div_ceil(1 << 20)),
+            "Keep the bucket and its credentials until no node reports this.".to_owned(),
+        ),
         Problem::ArchiveFailing => (
             format!("Node {node} cannot use the archive of {group}: {detail}."),
             "Check the bucket and `[archive]`. The broker retries, and keeps the log that is not archived until its \

@@ -19,3 +19,11 @@ pub async fn show(cluster: &Cluster, request: wire::ShowRetentionRequest) -> Res
     let parts = cluster.operate_on_hosts(&cluster.groups()?, Operation::ShowRetention(request)).await?;
     Ok(wire::RetentionResponse { parts })
 }
+
+pub async fn show_tiering(
+    cluster: &Cluster,
+    request: wire::ShowTieringRequest,
+) -> Result<wire::TieringResponse> {
+    let parts = cluster.operate_on_hosts(&cluster.groups()?, Operation::ShowTiering(request)).await?;
+    Ok(wire::TieringResponse { parts })
+}

@@ -17,9 +17,10 @@ pub enum Limit {
     AuditRetentionDays,
     ArchiveRetentionS,
     SessionExpiryS,
+    TieringDeleteAfterS,
 }
 
-const KEYS: [(Limit, &str); 7] = [
+const KEYS: [(Limit, &str); 8] = [
     (Limit::RetentionS, "topics.retention_s"),
     (Limit::RetentionBytes, "topics.retention_bytes"),
     (Limit::IdleExpiryS, "consumer_groups.idle_expiry_s"),
@@ -27,6 +28,7 @@ const KEYS: [(Limit, &str); 7] = [
     (Limit::AuditRetentionDays, "access.audit_retention_days"),
     (Limit::ArchiveRetentionS, "archive.retention_s"),
     (Limit::SessionExpiryS, "mqtt.session_expiry_max_s"),
+    (Limit::TieringDeleteAfterS, "tiering.delete_after_s"),
 ];
 
 /// Empty until a majority has been heard.

@@ -362,7 +362,21 @@ impl Agreement {
         self.inner.lock().allowed.get(&group)?.get(&limit).copied()
     }
 
-    /// The same for all hosted groups together, or for all nodes if this one shares no group with another.
+    /// The value, as JSON, that a majority of the group's voters has for a shared key. This node need not be one of them.
+    pub fn majority_setting(&self, group: GroupId, key: &str) -> Option<String> {
+        let inner = self.inner.lock();
+        let voters = inner.voters.get(&group)?;
+        let value_of = |voter: &NodeId| match *voter == self.node {
+            true => self.settings.get(key),
+            false => inner.peers.get(voter)?.profile.settings.as_ref()?.get(key),
+        };
+        let values = Vec::from_iter(voters.iter().filter_map(value_of));
+        let has_majority =
+            |value: &&String| 2 * values.iter().filter(|other| *other == value).count() > voters.len();
+        values.iter().copied().find(has_majority).cloned()
+    }
+
+    /// [`Self::allowed`] for all hosted groups together, or for all nodes if this one shares no group with another.
     pub fn allowed_everywhere(&self, limit: Limit) -> Option<u64> {
         let inner = self.inner.lock();
         inner

@@ -25,13 +25,14 @@ use ledgermq_edge::request::{Code, GiveUp, GivenUp, GroupResponse, Refused};
 use ledgermq_state::{
     AckEntry, AckMessages, ConsumerGroupId, DeadLetter, DeadLetterReason, DeadLetterRecord, DeadLettered,
     DeliveryEpoch, DeliveryOutcome, DeliveryState, EndedDelivery, GroupMode, IndexEntry, Letter,
-    RedriveDeadLetters, RedrivenLetter, SendBackOutcome, StoredMessage, TopicId, Typed,
+    RedriveDeadLetters, RedrivenLetter, SendBackOutcome, StoredMessage, TopicId, Typed, is_evicted,
 };
 use tokio::time::MissedTickBehavior;
 
 use super::Delivery;
 use super::acknowledge::{Subject, not_changed};
 use super::lite::check_lite_topic;
+use crate::kernel::bucket::misses;
 use crate::kernel::errors::{Ended, refused};
 use crate::kernel::records::{copy_to_log, letter_at, read_record};
 use crate::kernel::{Kernel, leadership};
@@ -166,12 +167,22 @@ async fn give_up(
             return Ok(outcomes);
         }
     }
-    let mut letters = Vec::new();
+    let (mut letters, mut is_bucket_down) = (Vec::new(), false);
     for delivery @ &EndedDelivery { queue, offset, epoch, .. } in deliveries {
-        let Some(mut record) = record_of(kernel, delivery, &view.name, reason) else { continue };
+        // Once the bucket has failed, only the local messages are moved.
+        let read = || record_of(kernel, delivery, &view.name, reason);
+        let record =
+            if is_bucket_down { Ok(misses::untracked(read)) } else { kernel.read_briefly(read).await };
+        is_bucket_down |= record.is_err();
+        let Ok(Some(mut record)) = record else { continue };
+        if is_bucket_down && is_evicted(record.physical) {
+            continue;
+        }
         match copy_to_log(kernel, &mut record).await {
             Ok(()) => letters.push(Letter { queue, offset, epoch, record }),
-            Err(Ended::Refused(unreadable)) if unreadable.code == Code::InternalServerError => {}
+            Err(Ended::Refused(unreadable)) if unreadable.code == Code::InternalServerError => {
+                is_bucket_down |= is_evicted(record.physical);
+            }
             Err(ended) => return Err(ended),
         }
     }
@@ -402,6 +413,8 @@ pub(crate) async fn redrive(
     let mut found = Vec::new();
     for &letter in letters {
         let Some(entry) = state.locate(topic, queue, letter) else { continue };
+        // Reads ahead.
+        state.is_ready(entry.physical, entry.record_bytes);
         found.extend(letter_at(&delivery.kernel, entry)?.map(|record| (letter, entry, record)));
     }
     let outcomes = match state.group_mode(group.id) {

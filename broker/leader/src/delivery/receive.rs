@@ -56,6 +56,7 @@ use crate::consumers::group_options;
 use crate::consumers::subscriptions::{self, Membership, Others};
 use crate::consumers::wanted::{SQL_EXAMINED_MAX, SQL_SKIPPED_MIN, Wanted};
 use crate::coordinator::mode;
+use crate::kernel::bucket::misses::{self, Missed, Waited};
 use crate::kernel::delivered::{self, DeliveryInfo, delivered};
 use crate::kernel::errors::{Ended, refused};
 use crate::kernel::long_poll::{self, LongPoll, Wakeup as _};
@@ -70,6 +71,8 @@ use crate::topics::topic_config;
 const RECEIVE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The least time between two looks that the end of a lease causes.
 const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(5);
+/// While a receive waits for the bucket, it looks for local messages this often.
+const DOWNLOAD_WAIT: Duration = Duration::from_millis(50);
 
 /// A receive, from its first look to its response.
 struct Poll<'a> {
@@ -94,6 +97,8 @@ struct Poll<'a> {
     sent_deliveries: Mutex<Vec<SentDelivery>>,
     /// Set once the answer has leases that the leader renews.
     in_flight: Option<InFlight>,
+    /// The downloads without which the last plan has left messages out.
+    missed: Mutex<Missed>,
 }
 
 pub(crate) async fn receive(
@@ -164,8 +169,13 @@ async fn take(
         waiter: None,
         sent_deliveries,
         in_flight: None,
+        missed: Mutex::default(),
     };
     let repeated = poll.repeated();
+    if misses::any() {
+        // The executor repeats the request after the download.
+        return Ok(nothing(&delivery.kernel));
+    }
     let is_new = repeated.is_empty() && request.batch_size > 0;
     let messages = if is_new { poll.until(ends).await? } else { repeated };
     let body_bytes = messages.iter().map(|delivered| delivered.message.body.len()).sum();
@@ -216,7 +226,12 @@ impl<'a> Poll<'a> {
             self.delivery.kernel.now(),
             RECEIVE_BATCH_MESSAGES_MAX as usize,
         );
-        if deliveries.is_empty() {
+        for Granted { queue, offset, .. } in deliveries.iter().map(|earlier| earlier.granted) {
+            if let Some(entry) = state.locate_delivery(self.consumer_group.id, topic, queue, offset) {
+                state.is_ready(entry.physical, entry.record_bytes);
+            }
+        }
+        if deliveries.is_empty() || misses::any() {
             return Vec::new();
         }
         let by = if self.request.batch_size == 0 { Repeater::Cleanup } else { Repeater::Client };
@@ -240,7 +255,8 @@ impl<'a> Poll<'a> {
     /// Messages, or none when the time is up or the process leaves.
     async fn until(&mut self, ends: Instant) -> Result<Vec<Delivered>, Ended> {
         let mut poll = LongPoll::new(&self.delivery.kernel, ends, None::<Arc<Waiter>>);
-        while poll.next().await? {
+        let mut is_downloading = false;
+        while std::mem::take(&mut is_downloading) || poll.next().await? {
             if poll.wakeup.is_some() && self.follow_fifo_setting()? {
                 if self.request.options.is_joined {
                     return Ok(Vec::new());
@@ -262,8 +278,16 @@ impl<'a> Poll<'a> {
             };
             // A lease that ends during the look may be missed by it, and is no longer ahead after it.
             let expiry_before = poll.wakeup.as_ref().and_then(|_| self.next_expiry());
-            match self.look_within(grant, skipped_min).await? {
+            let look = self.look_within(grant, skipped_min).await?;
+            let missed = std::mem::take(self.missed.get_mut());
+            match look {
                 Look::Delivered(messages) => return Ok(messages),
+                Look::Nothing if !missed.is_empty() && !poll.is_stopping() => {
+                    Box::pin(self.wait_for_download(missed)).await?;
+                    is_downloading = true;
+                    poll.wakeup.arm();
+                    continue;
+                }
                 _ if poll.is_over() => break,
                 Look::Paused => {
                     self.step_aside();
@@ -293,6 +317,22 @@ impl<'a> Poll<'a> {
             }
         }
         if poll.is_stopping() { Ok(Vec::new()) } else { Box::pin(self.final_attempt()).await }
+    }
+
+    /// It waits beyond the end of its poll, because an empty response would say that there is no message.
+    async fn wait_for_download(&self, missed: Missed) -> Result<(), Ended> {
+        let (kernel, limit) = (&self.delivery.kernel, misses::wait_limit(self.consumer.context.deadline));
+        self.step_aside();
+        match missed.wait(kernel, limit.min(Instant::now() + DOWNLOAD_WAIT)).await {
+            Waited::Failed(error) => Err(error.into()),
+            Waited::Pending(error) if Instant::now() >= limit => Err(error.into()),
+            Waited::Progress | Waited::Pending(_) => Ok(kernel.leader_still()?),
+        }
+    }
+
+    /// A plan leaves out what has to be downloaded, so it is valid all the same.
+    fn note_misses(&self) {
+        self.missed.lock().append(misses::take());
     }
 
     /// Returns whether the consumer group's `fifo` has changed while the receive waited.
@@ -351,7 +391,9 @@ impl<'a> Poll<'a> {
         self.batch = grant.messages();
         self.has_letters = self.topic.name.starts_with(DEAD_LETTER_TOPIC_PREFIX)
             || self.delivery.kernel.state.has_redrives(self.consumer_group.id, self.topic.id);
-        let look = self.look(skipped_min).await?;
+        let look = self.look(skipped_min).await;
+        self.note_misses();
+        let look = look?;
         if let Look::Delivered(messages) = &look {
             grant.settle(messages);
             self.in_flight = in_flight;
@@ -481,7 +523,9 @@ impl<'a> Poll<'a> {
                 others: others.plan.clone(),
                 skipped_min,
                 memory: Arc::clone(&others.memory),
-            })?;
+            });
+            self.note_misses();
+            let plan = plan?;
             let loading = self
                 .delivery
                 .kernel
@@ -575,6 +619,7 @@ impl<'a> Poll<'a> {
         wanted: usize,
         settle: impl FnOnce() + Send + 'static,
     ) -> Result<Vec<Granted>, Ended> {
+        self.note_misses();
         let (answer, answered) = oneshot::channel();
         let (subscription, arrivals) = (self.subscription(), Arc::clone(&self.delivery.arrivals));
         shared_entries::submit_lease(&self.delivery.kernel, &command, move |kernel, result| {

@@ -15,6 +15,7 @@ use crate::agreement::Limit;
 use crate::kernel::errors::Ended;
 use crate::kernel::figures::{Consumption, UnreadLoss};
 use crate::retention::expiry::RetentionPass;
+use crate::retention::tiering::TieringStatus;
 
 impl HostedGroup {
     pub fn id(&self) -> GroupId {
@@ -39,6 +40,11 @@ impl HostedGroup {
 
     pub fn last_retention_pass(&self) -> RetentionPass {
         self.retainer.last_retention_pass()
+    }
+
+    /// Its cost grows with the number of objects in the bucket.
+    pub fn tiering_status(&self) -> TieringStatus {
+        self.retainer.tiering_status()
     }
 
     /// How often waiting receives and pulls have checked the state.

@@ -46,7 +46,7 @@ tasks! {
     TransactionChecks,
     /// Moves messages without remaining attempts to their dead-letter queues.
     DeadLetters,
-    /// Expires, compacts and relocates messages, and purges the log.
+    /// Expires, compacts, relocates and evicts messages, and purges the log.
     Retention,
     /// Removes the filters of consumers that have left.
     SubscriptionExpiry,

@@ -23,6 +23,7 @@ use crate::consumers::subscriptions::announced;
 use crate::consumers::termination::terminate;
 use crate::coordinator::{self, generations, locks, members, mode};
 use crate::delivery::{acknowledge, dead_letters, lite, receive, renewal};
+use crate::kernel::bucket::misses;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership;
 use crate::kernel::levels::check_coordinator_level;
@@ -204,13 +205,30 @@ async fn dispatch_poll(
     match request {
         GroupRequest::Receive(receive) => {
             audit_log::check_request(&hosted.kernel, request)?;
-            Box::pin(receive::receive(&hosted.delivery, context, receive)).await
+            let attempt = || receive::receive(&hosted.delivery, context, receive);
+            Box::pin(misses::tracked(hosted.kernel.reading(misses::wait_limit(context.deadline), attempt)))
+                .await?
         }
         _ => Box::pin(dispatch_any(hosted, guard, context, request)).await,
     }
 }
 
+/// A request that needs evicted messages is executed again when they are downloaded.
 async fn dispatch_any(
+    hosted: &Arc<HostedGroup>,
+    guard: &Guard,
+    context: &CallContext,
+    request: &GroupRequest,
+) -> Result<GroupResponse, Ended> {
+    let attempt = || attempt(hosted, guard, context, request);
+    // A send never waits for the bucket.
+    if matches!(request, GroupRequest::Send(_) | GroupRequest::StoreBatch(_)) {
+        return Box::pin(attempt()).await;
+    }
+    misses::tracked(hosted.kernel.reading(misses::wait_limit(context.deadline), attempt)).await?
+}
+
+async fn attempt(
     hosted: &Arc<HostedGroup>,
     guard: &Guard,
     context: &CallContext,

@@ -78,6 +78,7 @@ pub(super) fn is_read_only(operation: &wire::GroupOperation) -> bool {
         | Operation::Inspect(_)
         | Operation::ListNewestMessages(_)
         | Operation::ShowRetention(_)
+        | Operation::ShowTiering(_)
         | Operation::DescribeGrowth(_)
         | Operation::CountHiddenMessages(_)
         | Operation::ReadKvConfig(_)
@@ -211,6 +212,11 @@ pub(super) async fn execute(
             Answered::Retention(set_topic_retention(hosted, request).await?)
         }
         Operation::ShowRetention(request) => Answered::Retention(show_retention(hosted, &request.topic)?),
+        Operation::ShowTiering(request) => {
+            let (retainer, topic) = (Arc::clone(&hosted.retainer), request.topic.clone());
+            let report = move || crate::retention::tiering::report::part(&retainer, &topic);
+            Answered::Tiering(hosted.kernel.blocking.run(report).await??)
+        }
         Operation::GrowTopic(request) => {
             Answered::Growth(growth::begin(&hosted.resizer, request, false).await?)
         }

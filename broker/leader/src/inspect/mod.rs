@@ -38,6 +38,7 @@ use crate::consumers::Consumers;
 use crate::coordinator::Coordinator;
 use crate::kafka::Kafka;
 use crate::kernel::Kernel;
+use crate::kernel::bucket::misses;
 use crate::kernel::errors::Ended;
 use crate::traffic::History;
 
@@ -77,15 +78,20 @@ pub(crate) async fn inspect(
     let kind = request.kind.clone();
     let kind =
         kind.ok_or_else(|| Refused::new(Code::NotImplemented, "this node does not know the inspection"))?;
-    off_thread(inspector, move |inspector| match kind {
-        Kind::RankTopics(request) => Ok(ranking::topics(inspector, &request)),
-        Kind::RankConsumerGroups(request) => ranking::consumer_groups(inspector, &request),
-        Kind::ReadStats(request) => Ok(stats::read(inspector, &request)),
-        Kind::ReadHistory(request) => history::read(inspector, &request),
-        Kind::CopySamples(after_ms) => Ok(inspector.history.samples_after(after_ms)),
-        Kind::ReadTimers(request) => messages::timers(&inspector.kernel, &request),
-        Kind::CheckHealth(_) => Ok(health::check(inspector)),
-        Kind::CheckSubscriptions(of) => Ok(health::check_subscriptions(&inspector.kernel, &of.subscriptions)),
+    // Monitoring must work without the bucket.
+    off_thread(inspector, move |inspector| {
+        misses::untracked(|| match kind {
+            Kind::RankTopics(request) => Ok(ranking::topics(inspector, &request)),
+            Kind::RankConsumerGroups(request) => ranking::consumer_groups(inspector, &request),
+            Kind::ReadStats(request) => Ok(stats::read(inspector, &request)),
+            Kind::ReadHistory(request) => history::read(inspector, &request),
+            Kind::CopySamples(after_ms) => Ok(inspector.history.samples_after(after_ms)),
+            Kind::ReadTimers(request) => messages::timers(&inspector.kernel, &request),
+            Kind::CheckHealth(_) => Ok(health::check(inspector)),
+            Kind::CheckSubscriptions(of) => {
+                Ok(health::check_subscriptions(&inspector.kernel, &of.subscriptions))
+            }
+        })
     })
     .await
 }

@@ -21,6 +21,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::kernel::Kernel;
+use crate::kernel::bucket::misses;
 use crate::kernel::records::{origin_of, read_batch, read_record};
 use crate::messages::message_query::holds_references;
 
@@ -72,6 +73,9 @@ pub(super) fn scan(
     };
     for queue in queues(kernel, &topic, request.queue) {
         let Range { mut start, end } = offsets(kernel, &topic, queue, request.from_ms..request.to_ms);
+        if misses::any() {
+            break;
+        }
         if queue.get() == request.queue {
             start = request.offset.clamp(start, end);
         }
@@ -153,6 +157,13 @@ impl Step<'_> {
                 break;
             }
             for span in spans {
+                if !state.is_ready(span.physical, span.record_bytes) {
+                    // The next step finds what is being downloaded. Without any progress, the executor waits for it.
+                    if self.result.first.is_some() {
+                        drop(misses::take());
+                    }
+                    return Some(span.first);
+                }
                 let reached = self.read_span(span);
                 if self.is_over() && reached < end {
                     return Some(reached);

@@ -133,8 +133,9 @@ pub(super) fn age_ms(kernel: &Kernel, topic: TopicId, lag: &QueueLag) -> u64 {
     if lag.messages() == 0 {
         return 0;
     }
-    let oldest = kernel.state.range(topic, lag.queue, lag.first_open, 1);
-    oldest.first().map_or(0, |(_, entry)| kernel.now().saturating_ms_since(entry.stored_at))
+    let local = || Some(kernel.state.range(topic, lag.queue, lag.first_open, 1).first()?.1.stored_at);
+    let oldest = kernel.state.estimated_store_time(topic, lag.queue, lag.first_open.get()).or_else(local);
+    oldest.map_or(0, |at| kernel.now().saturating_ms_since(at))
 }
 
 fn of_topic(kernel: &Kernel, topic: &TopicView, current: &Sample) -> wire::TopicStats {

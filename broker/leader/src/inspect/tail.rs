@@ -123,6 +123,8 @@ fn merge(
     {
         let reader = &mut readers[index];
         let Some((offset, entry)) = reader.entries.pop_front() else { continue };
+        // Reads ahead.
+        kernel.state.is_ready(entry.physical, entry.record_bytes);
         match read_record(kernel, entry) {
             Ok(Some(stored)) => {
                 let is_wanted = wanted.wants(&stored);

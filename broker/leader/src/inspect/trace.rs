@@ -34,7 +34,7 @@ use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::records::log_index_of;
-use crate::messages::message_query::{place_of, with_id};
+use crate::messages::message_query::{place_of, with_id_anywhere};
 
 const LOG_TARGET: &str = log_target!("trace");
 
@@ -102,8 +102,7 @@ fn begin(
         kernel.state.topic(&request.topic).into_iter().collect()
     };
     for topic in topics {
-        let records: Vec<_> =
-            with_id(kernel, topic.id, &request.message_id, RECORDS_MAX).collect::<Result<_, _>>()?;
+        let records = with_id_anywhere(kernel, topic.id, &request.message_id, RECORDS_MAX)?;
         let (Some((first, _)), Some((last, stored))) = (records.first(), records.last()) else { continue };
         let identity = kernel.state.identity_of(last.physical);
         let identity = if identity == last.physical { first.physical } else { identity };

@@ -17,7 +17,7 @@ use super::Inspector;
 use crate::coordinator::members;
 use crate::delivery::dead_letters;
 use crate::messages::ends;
-use crate::messages::message_query::{place_of, with_id};
+use crate::messages::message_query::{place_of, with_id, with_id_anywhere};
 
 /// Records with the hash of the message id.
 const CANDIDATES_MAX: usize = 256;
@@ -73,6 +73,13 @@ impl Investigation<'_> {
         let found = with_id(&inspector.kernel, topic.id, id, CANDIDATES_MAX)
             .rev()
             .find_map(|found| found.map_err(|error| unreadable = Some(error)).ok());
+        let is_placed = |(record, stored): &(_, _)| place_of(&inspector.kernel, *record, stored).is_some();
+        let found = match found {
+            Some(found) if is_placed(&found) => Some(found),
+            local => with_id_anywhere(&inspector.kernel, topic.id, id, CANDIDATES_MAX)
+                .map_err(|error| unreadable = Some(error))
+                .map_or(local, |mut all| all.pop()),
+        };
         if let Some(found) = found {
             return Ok(found);
         }

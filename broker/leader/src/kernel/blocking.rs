@@ -3,6 +3,8 @@
 
 use ledgermq_edge::request::NotExecuted;
 
+use super::bucket::misses;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocking {
     ThreadPool,
@@ -15,12 +17,12 @@ impl Blocking {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotExecuted> {
         match self {
-            Self::ThreadPool => {
-                tokio::task::spawn_blocking(work).await.map_err(|error| match error.try_into_panic() {
+            Self::ThreadPool => tokio::task::spawn_blocking(misses::inherited(work)).await.map_err(|error| {
+                match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
                     Err(_) => NotExecuted::Stopping,
-                })
-            }
+                }
+            }),
             Self::InPlace => Ok(work()),
         }
     }

@@ -14,7 +14,7 @@
 //! |---|---|
 //! | first call | `true` at once, even if the end has passed |
 //! | wake-up, end of the poll, shutdown | `true`, so that the caller checks the state once more |
-//! | call after the end or during shutdown | `false` |
+//! | call after the end, during shutdown, or after a [miss](misses) | `false` |
 //! | this node is not the leader any more | `NotLeader`; the edge retries on the new leader |
 //!
 //! Invariant: no wake-up is lost, because `next` arms the [`Wakeup`] before the caller reads the state.
@@ -27,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::Kernel;
+use super::bucket::misses;
 
 /// Time for an empty response to reach the caller.
 const POLL_END_MARGIN: Duration = Duration::from_millis(50);
@@ -99,7 +100,7 @@ impl<'a, W: Wakeup> LongPoll<'a, W> {
     pub async fn next(&mut self) -> Result<bool, NotExecuted> {
         match std::mem::replace(&mut self.next_check, NextCheck::By(self.ends)) {
             NextCheck::First => {}
-            NextCheck::Now | NextCheck::By(_) if self.is_over() => return Ok(false),
+            NextCheck::Now | NextCheck::By(_) if self.is_over() || misses::any() => return Ok(false),
             NextCheck::Now => {}
             NextCheck::By(latest) => tokio::select! {
                 () = self.wakeup.woken() => {}

@@ -8,11 +8,13 @@
 //! | [`clock`] | the time and the limits that a majority agrees on |
 //! | [`long_poll`] | how a request waits; apply wakes it through [`waiters`], [`queue_watchers`] and [`generations`] |
 //! | [`records`] | messages from the log and from kept files; [`opened_batches`] is their cache, [`delivered`] their form for consumers |
+//! | [`bucket`] | evicted messages: their cache, and how a request waits for a download |
 //! | [`blocking`] | where long work runs |
 //! | [`settings`], [`errors`], [`figures`] | types that all features share |
 
 mod append_room;
 pub(crate) mod blocking;
+pub(crate) mod bucket;
 mod clock;
 pub(crate) mod delivered;
 mod disk_room;
@@ -45,6 +47,8 @@ use tokio::sync::watch;
 
 use self::append_room::AppendRoom;
 use self::blocking::Blocking;
+use self::bucket::Tiering;
+use self::bucket::cache::GroupCache;
 use self::opened_batches::OpenedBatches;
 use self::records::Records;
 use self::settings::Settings;
@@ -61,6 +65,8 @@ pub(crate) struct Kernel {
     pub(crate) group: Group,
     pub(crate) records: Arc<dyn Records>,
     pub(crate) blocking: Blocking,
+    pub(crate) tiering: Option<Arc<Tiering>>,
+    pub(crate) object_cache: Option<Arc<GroupCache>>,
     pub(crate) state: Arc<BrokerState>,
     pub(crate) waiters: Arc<Waiters>,
     clock: Arc<dyn Clock>,
@@ -92,6 +98,8 @@ pub struct Parts {
     /// Of the group's log.
     pub records: Arc<dyn Records>,
     pub blocking: Blocking,
+    /// Without it, the replica neither evicts messages nor reads evicted ones.
+    pub tiering: Option<Arc<Tiering>>,
     pub state: Arc<BrokerState>,
     pub waiters: Arc<Waiters>,
     pub clock: Arc<dyn Clock>,
@@ -129,6 +137,11 @@ impl Kernel {
         let has_identity = parts.group.identity().is_some_and(|identity| identity.id != 0);
         let begins = watch::Sender::new(parts.group.was_blank() || has_identity);
         let (announce, leadership) = watch::channel(leadership::for_edge(*raft_leadership.borrow()));
+        let object_cache =
+            parts.tiering.as_ref().map(|tiering| GroupCache::new(parts.group.id(), &tiering.cache));
+        if let Some(cache) = &object_cache {
+            parts.state.attach_object_cache(Arc::<GroupCache>::clone(cache));
+        }
         let kernel = Arc::new(Self {
             id: parts.group.id(),
             name: parts.name,
@@ -136,6 +149,8 @@ impl Kernel {
             group: parts.group,
             records: parts.records,
             blocking: parts.blocking,
+            tiering: parts.tiering,
+            object_cache,
             state: parts.state,
             waiters: parts.waiters,
             clock: parts.clock,

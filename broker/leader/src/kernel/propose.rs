@@ -8,6 +8,7 @@ use ledgermq_raft_store::ProposeError;
 use ledgermq_state::{Answer, Proposal, Refusal, ReleaseLog, ResultOf, Typed};
 
 use super::append_room::Permit;
+use super::bucket::misses;
 use super::errors::Ended;
 use super::{Kernel, fence};
 
@@ -42,6 +43,13 @@ impl Kernel {
 
     async fn commit(&self, command: Bytes) -> Result<Answer, Ended> {
         self.check_undamaged()?;
+        if misses::any() {
+            return Err(Refused::new(
+                Code::InternalServerError,
+                "evicted messages are being downloaded; retry",
+            )
+            .into());
+        }
         if !self.knows_time() {
             return Err(NotExecuted::Withheld {
                 reason: "its leader has not compared its clock yet".to_owned(),

@@ -1,4 +1,4 @@
-//! The bytes that the state refers to by their place in the log or in a kept file.
+//! The bytes that the state refers to by their place in the log, in a kept file or in an object of the bucket.
 //!
 //! A part of its own ([`Parts`](super::Parts)): a simulation purges its logs however much of them is referred
 //! to, so that replicas fall behind the start of the log, and still has its messages read.
@@ -12,6 +12,7 @@
 //! |---|---|
 //! | retention released the record after the caller found it in the index | `Ok(None)` |
 //! | its kept file was replaced some seconds ago | an error; a retry locates the record again |
+//! | it is evicted, and not downloaded yet | an error, and a [miss](misses) for the request |
 //! | the record is retained, and missing, corrupt or undecodable | an error, counted here, and logged once per second |
 
 use std::sync::Arc;
@@ -27,10 +28,11 @@ use ledgermq_raft_store::store::ReadError;
 use ledgermq_raft_store::{Group, StateMachine as _};
 use ledgermq_state::{
     Addresses, BatchRecord, CopyRecord, DeadLetterRecord, FoundRecord, InBatch, IndexEntry, KeptError,
-    OpenedBatch, Origins, StoredMessage, Typed, is_kept,
+    OpenedBatch, Origins, StoredMessage, Typed, is_evicted, is_kept,
 };
 
 use super::Kernel;
+use super::bucket::misses;
 use super::delivered::{self, add_system_fields};
 use super::errors::Ended;
 
@@ -99,9 +101,10 @@ fn read_referenced(
     let Some(stored) = read_stored(kernel, letter.message())? else { return Ok(None) };
     // It may refer to a copy of a kept message, which clients know by the origin of the original.
     let is_own_topic = letter.topic == stored.topic && kernel.state.is_relocated(letter.topic);
-    let original =
-        is_own_topic.then(|| kernel.state.locate(letter.topic, letter.queue, letter.offset)).flatten();
-    let message = original.and_then(|original| origin_of(kernel, original).ok());
+    let of_original =
+        || origin_of(kernel, kernel.state.locate(letter.topic, letter.queue, letter.offset)?).ok();
+    // The copy must be readable without the bucket.
+    let message = is_own_topic.then(|| misses::untracked(of_original)).flatten();
     let addresses =
         Addresses { entry: origin_of(kernel, entry)?, message: message.unwrap_or(stored.addresses.message) };
     Ok(Some(StoredMessage { dead_letter: Some(Box::new(letter)), addresses, ..stored }))
@@ -202,15 +205,17 @@ pub(crate) fn record_at(kernel: &Kernel, at: PhysicalOffset) -> Result<Option<By
 }
 
 fn read(kernel: &Kernel, at: PhysicalOffset, bytes: u32) -> Result<Option<Bytes>, Refused> {
-    match kernel.state.kept_store().filter(|_| is_kept(at)).map(|store| store.read(at, bytes)) {
-        None => checked(kernel, at, kernel.records.read(at, bytes)),
-        Some(read) => read.map(Some).map_err(|error| kept_failure(kernel, at, &error)),
+    match is_kept(at) {
+        true => kernel.state.read_kept(at, bytes).map(Some).map_err(|error| kept_failure(kernel, at, &error)),
+        false => checked(kernel, at, kernel.records.read(at, bytes)),
     }
 }
 
 fn kept_failure(kernel: &Kernel, at: PhysicalOffset, error: &KeptError) -> Refused {
     match error {
-        KeptError::Replaced => Refused::new(Code::InternalServerError, error.to_string()),
+        KeptError::Replaced | KeptError::Unavailable { .. } => {
+            Refused::new(Code::InternalServerError, error.to_string())
+        }
         KeptError::Damaged { .. } => unreadable(kernel, at, error),
     }
 }
@@ -234,7 +239,9 @@ pub(crate) async fn copy_to_log(kernel: &Kernel, reference: &mut DeadLetterRecor
         return Ok(());
     }
     // Apply rejects a reference to a released record.
-    let Some((copy, to_copy)) = copy_of(kernel, reference)? else { return Ok(()) };
+    let Some((copy, to_copy)) = kernel.read_briefly(|| copy_of(kernel, reference)).await?? else {
+        return Ok(());
+    };
     let physical = kernel.propose(Typed::CopyRecord(copy).encode(kernel.now())).await??;
     *reference = DeadLetterRecord { physical, ..to_copy };
     Ok(())
@@ -273,7 +280,7 @@ impl Kernel {
         let mut kept = Vec::new();
         let mut logged = records.filter(|&record| {
             let is_logged = !is_kept(record.0);
-            if !is_logged && kept.last() != Some(&record) {
+            if !is_logged && !is_evicted(record.0) && kept.last() != Some(&record) {
                 kept.push(record);
             }
             is_logged

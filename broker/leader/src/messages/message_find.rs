@@ -20,13 +20,14 @@ use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::find_messages::By;
 use ledgermq_state::{
-    IndexEntry, MessageIdHash, MessageType, QueueRead, SearchKey, StoredMessage, TopicId, TopicView,
-    TransactionState, tag_code,
+    FoundRecord, IndexEntry, MessageIdHash, MessageType, QueueRead, SearchKey, StoredMessage, TopicId,
+    TopicView, TransactionState, tag_code,
 };
 use tokio::time::Instant;
 
 use super::message_query::{Located, has_key, holds_references, locate, messages_in, named_place};
 use crate::kernel::Kernel;
+use crate::kernel::bucket::misses;
 use crate::kernel::delivered::{DeliveryInfo, delivered};
 use crate::kernel::errors::Ended;
 use crate::kernel::records::{arrival, read_record};
@@ -188,7 +189,7 @@ impl Search<'_> {
         &self,
         topic: &TopicView,
         key: SearchKey<'_>,
-        select: impl Fn(&Located) -> Option<Match>,
+        select: impl Fn(&Located) -> Option<Match> + Sync,
     ) -> Result<Vec<Match>, Refused> {
         let (mut matches, mut before) = (Vec::new(), Some(PhysicalOffset(u64::MAX)));
         // A relocated record may be older than those before it in the log.
@@ -203,10 +204,7 @@ impl Search<'_> {
                     if matches.len() >= enough {
                         return Ok(matches);
                     }
-                    let found = locate(self.kernel, record.address())?
-                        .filter(|located| has_key(&located.stored, key))
-                        .and_then(|located| select(&located));
-                    matches.extend(found.filter(|found| self.within.contains(&found.entry.stored_at)));
+                    matches.extend(self.match_at(record, key, &select)?);
                     self.pause(topic).await?;
                 }
                 self.pause(topic).await?;
@@ -214,7 +212,59 @@ impl Search<'_> {
             before = next;
             self.pause(topic).await?;
         }
+        if named_place(self.kernel, topic.id, key).is_none() {
+            Box::pin(self.add_evicted(topic, key, &select, &mut matches)).await?;
+        }
         Ok(matches)
+    }
+
+    fn match_at(
+        &self,
+        record: FoundRecord,
+        key: SearchKey<'_>,
+        select: impl Fn(&Located) -> Option<Match>,
+    ) -> Result<Option<Match>, Refused> {
+        let found = locate(self.kernel, record.address())?.filter(|located| has_key(&located.stored, key));
+        Ok(found
+            .and_then(|located| select(&located))
+            .filter(|found| self.within.contains(&found.entry.stored_at)))
+    }
+
+    /// Searches the bucket from its newest messages on, for as long as they can be among the newest matches.
+    async fn add_evicted(
+        &self,
+        topic: &TopicView,
+        key: SearchKey<'_>,
+        select: &(impl Fn(&Located) -> Option<Match> + Sync),
+        matches: &mut Vec<Match>,
+    ) -> Result<(), Refused> {
+        let kernel = self.kernel;
+        for batch in kernel.state.evicted_batches(topic.id, &self.within) {
+            let newer = matches.iter().filter(|found| found.entry.stored_at > batch.last_stored_at());
+            // After an earlier miss, the whole request is repeated.
+            if misses::any() || newer.count() >= self.max {
+                break;
+            }
+            for (at, bytes) in kernel.read_whole(self.ends, || kernel.state.search_batch(&batch, key)).await?
+            {
+                let read = || {
+                    let records = messages_in(kernel, FoundRecord::single(at, bytes), key)?.into_iter();
+                    records.filter_map(|record| self.match_at(record, key, select).transpose()).collect()
+                };
+                let found: Result<Vec<Match>, Refused> = kernel.read_whole(self.ends, read).await?;
+                for found in found? {
+                    // A kept file has a message for a while after its eviction.
+                    let place = |of: &Match| (of.queue, of.offset, of.entry.stored_at);
+                    if matches.iter().all(|known| {
+                        place(known) != place(&found) || known.entry.record_bytes != found.entry.record_bytes
+                    }) {
+                        matches.push(found);
+                    }
+                }
+                self.pause(topic).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Searches every queue from its end. Only messages with the tag code, if there is one, are read.
@@ -228,18 +278,21 @@ impl Search<'_> {
         let mut matches: Vec<Match> = Vec::new();
         for queue in (0..topic.settings.queues).map(QueueId) {
             let offset_at = |at| state.offset_at(topic.id, queue, at).map_or(0, QueueOffset::get);
-            let start = offset_at(*self.within.start());
-            let (mut end, mut wanted) = (offset_at(self.within.end().saturating_add_ms(1)), self.max);
+            let bounds = || [*self.within.start(), self.within.end().saturating_add_ms(1)].map(offset_at);
+            let ([start, mut end], mut wanted) = (self.kernel.read_whole(self.ends, bounds).await?, self.max);
             while end > start && wanted > 0 {
                 let from = start.max(end.saturating_sub(u64::from(STEP)));
-                let read = state.read_queue(topic.id, queue, QueueOffset(from), QueueOffset(end), STEP);
+                let read = || state.read_queue(topic.id, queue, QueueOffset(from), QueueOffset(end), STEP);
+                let read = self.kernel.read_whole(self.ends, read).await?;
                 for (offset, entry) in read.messages.into_iter().rev() {
                     if wanted == 0
                         || tag_code.zip(entry.known_tag_code()).is_some_and(|(wanted, own)| wanted != own)
                     {
                         continue;
                     }
-                    if read_record(self.kernel, entry)?.is_some_and(|stored| is_match(&stored)) {
+                    let stored =
+                        self.kernel.read_whole(self.ends, || read_record(self.kernel, entry)).await??;
+                    if stored.is_some_and(|stored| is_match(&stored)) {
                         matches.push(Match { topic: topic.id, queue, offset: Some(offset), entry });
                         wanted -= 1;
                     }

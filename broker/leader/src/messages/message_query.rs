@@ -12,7 +12,7 @@ use ledgermq_proto::admin::queried_message::Origin;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_state::{
     DeadLetterReason, FoundRecord, InBatch, IndexEntry, MessageType, PlaceId, RecordAt, SearchKey,
-    StoredMessage, TopicId, TopicView,
+    StoredMessage, TopicId, TopicView, UNPAGED_SECTIONS_MAX, is_evicted,
 };
 
 use super::ends::former_place;
@@ -142,6 +142,10 @@ impl Page<'_> {
                 Some(record) => (vec![record], None),
                 None => kernel.state.search_by_origin(topic.id, key, from, records_max),
             };
+            // One pass requests all downloads, where reading them in order would request one.
+            for record in records.iter().filter(|record| is_evicted(record.physical)) {
+                drop(kernel.state.read_kept(record.physical, record.record_bytes));
+            }
             let mut messages = Vec::new();
             for record in records {
                 for message in messages_in(kernel, record, key)? {
@@ -394,9 +398,22 @@ pub(crate) fn with_id(
     id: &str,
     max: usize,
 ) -> impl DoubleEndedIterator<Item = Result<(FoundRecord, StoredMessage), Refused>> {
+    messages_with_id(
+        kernel,
+        topic,
+        id,
+        search(kernel, topic, SearchKey::MessageId(id), PhysicalOffset(0), max),
+    )
+}
+
+fn messages_with_id(
+    kernel: &Kernel,
+    topic: TopicId,
+    id: &str,
+    records: Vec<FoundRecord>,
+) -> impl DoubleEndedIterator<Item = Result<(FoundRecord, StoredMessage), Refused>> {
     let key = SearchKey::MessageId(id);
-    let records = search(kernel, topic, key, PhysicalOffset(0), max).into_iter();
-    let records = records.flat_map(move |record| match messages_in(kernel, record, key) {
+    let records = records.into_iter().flat_map(move |record| match messages_in(kernel, record, key) {
         Ok(messages) => messages.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error)],
     });
@@ -404,6 +421,43 @@ pub(crate) fn with_id(
         let found = record.and_then(|record| Ok(read_found(kernel, record)?.map(|stored| (record, stored))));
         found.map(|found| found.filter(|(_, stored)| stored.id == id && stored.topic == topic)).transpose()
     })
+}
+
+/// [`with_id`], or else the evicted messages with this id.
+pub(crate) fn with_id_anywhere(
+    kernel: &Kernel,
+    topic: TopicId,
+    id: &str,
+    max: usize,
+) -> Result<Vec<(FoundRecord, StoredMessage)>, Refused> {
+    let mut found: Vec<_> = with_id(kernel, topic, id, max).collect::<Result<_, _>>()?;
+    // The log has an evicted message until its segment is deleted.
+    let is_here =
+        |(record, stored): &(FoundRecord, StoredMessage)| place_of(kernel, *record, stored).is_some();
+    if found.iter().any(is_here) {
+        return Ok(found);
+    }
+    let is_local = !found.is_empty();
+    let evicted = kernel.state.search_evicted(topic, SearchKey::MessageId(id));
+    for message in messages_with_id(kernel, topic, id, evicted).take(max) {
+        found.push(message?);
+    }
+    if !is_local && found.is_empty() {
+        check_search_reach(kernel, topic)?;
+    }
+    Ok(found)
+}
+
+/// For a search without a cursor that has found nothing: fails if it has not covered the whole topic.
+pub(crate) fn check_search_reach(kernel: &Kernel, topic: TopicId) -> Result<(), Refused> {
+    if !kernel.state.exceeds_unpaged_search(topic) {
+        return Ok(());
+    }
+    let why = format!(
+        "the message is neither local nor in the newest {UNPAGED_SECTIONS_MAX} parts of the topic in the bucket; \
+         `ledgermq admin query` searches the older ones too"
+    );
+    Err(Refused::new(Code::PreconditionFailed, why))
 }
 
 /// Where a message is in its queue; `None` if it is not visible.

@@ -160,7 +160,9 @@ fn choose_queues(mqtt: &Mqtt) -> BTreeMap<Queue, Slot> {
 }
 
 fn range_of(kernel: &Kernel, (topic, queue): Queue) -> Option<Range<u64>> {
-    kernel.state.queue_ranges(topic)?.get(queue as usize).cloned()
+    let range = kernel.state.queue_ranges(topic)?.get(queue as usize).cloned()?;
+    // Evicted messages have no index. A reader examines them all.
+    Some(range.start.max(kernel.state.evicted_end(topic, QueueId(queue))).min(range.end)..range.end)
 }
 
 fn is_due(kernel: &Kernel, queue: Queue, slot: &Slot) -> bool {

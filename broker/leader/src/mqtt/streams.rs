@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::indexing::entries;
 use super::{Mqtt, bad_request};
 use crate::kernel::Kernel;
+use crate::kernel::bucket::misses;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::long_poll::LongPoll;
@@ -85,7 +86,10 @@ fn page_of(mqtt: &Mqtt, request: &Read) -> Result<Page, Refused> {
         page.entries.retain(|entry| entry.offset >= left.start);
         (page.first, page.next, page.end) = (left.start, page.next.max(left.start), left.end);
     }
-    if page.next == from {
+    if page.next > from {
+        // The next read finds what is being downloaded.
+        drop(misses::take());
+    } else {
         read?;
         // An open transaction may hold back the rest.
         page.end = page.end.min(from);
@@ -145,6 +149,8 @@ impl Reader<'_> {
     }
 
     fn add(&mut self, offset: QueueOffset, entry: IndexEntry) -> Result<(), Refused> {
+        // Reads ahead.
+        self.mqtt.kernel.state.is_ready(entry.physical, entry.record_bytes);
         let Some(stored) = read_record(&self.mqtt.kernel, entry)? else { return Ok(()) };
         let (filters, name) = (&self.request.filters, &self.topic.name);
         let is_unwanted = |subject: String| !filters.iter().any(|filter| subjects::matches(filter, &subject));

@@ -32,12 +32,13 @@ static CACHED_BYTES: LazyLock<u64> = LazyLock::new(|| {
 
 /// Whether the message at offset 0 is too far from the end of the log for a new group to start there.
 pub(super) fn is_cold(kernel: &Kernel, topic: TopicId, queue: QueueId) -> bool {
-    kernel.state.locate(topic, queue, QueueOffset(0)).is_some_and(|first| {
+    let origin = kernel.state.evicted_origin(topic, queue, 0).or_else(|| {
+        let first = kernel.state.locate(topic, queue, QueueOffset(0))?;
         let kept =
             kernel.state.kept_files().sections(topic, queue, 0..1).next().map(|section| section.origin());
-        kernel.group.status().physical_end.get().saturating_sub(kept.unwrap_or(first.physical).get())
-            > *CACHED_BYTES
-    })
+        Some(kept.unwrap_or(first.physical))
+    });
+    origin.is_some_and(|at| kernel.group.status().physical_end.get().saturating_sub(at.get()) > *CACHED_BYTES)
 }
 
 /// Positions a group that has a start time before its first receive from a topic.

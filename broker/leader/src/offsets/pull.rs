@@ -27,8 +27,8 @@ use ledgermq_edge::request::{
 };
 use ledgermq_proto::admin as wire;
 use ledgermq_state::{
-    CommitOffset, CommitOutcome, ConsumerGroupId, OffsetState, QueueRead, ResetId, ResetProgress, SetOffset,
-    TopicView, Typed,
+    CommitOffset, CommitOutcome, ConsumerGroupId, IndexEntry, OffsetState, QueueRead, ResetId, ResetProgress,
+    SetOffset, TopicView, Typed,
 };
 use tokio::time::Instant;
 
@@ -37,6 +37,7 @@ use super::{Offsets, new_groups};
 use crate::consumers::group_options;
 use crate::consumers::wanted::Wanted;
 use crate::kernel::Kernel;
+use crate::kernel::bucket::misses;
 use crate::kernel::delivered::{self, DeliveryInfo, delivered};
 use crate::kernel::errors::{Ended, refused};
 use crate::kernel::leadership::barrier;
@@ -127,7 +128,12 @@ pub(crate) async fn pull(
             (messages, next) = look(&offsets.kernel, &topic, request, &wanted, read, &grant)?;
             grant.settle(&messages);
         }
-        if !messages.is_empty() || poll.is_over() {
+        // The next pull finds what is being downloaded. Without any progress, the executor waits for it.
+        let is_cut_short = misses::any();
+        if next > request.offset {
+            drop(misses::take());
+        }
+        if !messages.is_empty() || poll.is_over() || is_cut_short {
             break;
         }
         if next > from {
@@ -161,7 +167,11 @@ async fn load(
     batch: u32,
 ) -> QueueRead {
     let entries_max = if wanted.is_everything() { batch } else { PULL_SCAN_ENTRIES_MAX };
-    let read = kernel.state.read_queue(topic.id, queue, from, QueueOffset(u64::MAX), entries_max);
+    let read = {
+        let tags = wanted.tags();
+        let candidates = (|entry: &IndexEntry| tags.may_match_entry(entry), batch as usize);
+        kernel.state.read_ready((topic.id, queue), from..QueueOffset(u64::MAX), entries_max, candidates)
+    };
     let loading = {
         let tags = wanted.tags();
         let candidates = read.messages.iter().filter(|(_, entry)| tags.may_match_entry(entry));
@@ -379,7 +389,8 @@ pub(crate) fn preview_reset(
         preview.ready += range.end - at.get();
         let got = consumer_group.as_ref().map(|group| kernel.state.got_from(group.id, topic.id, queue, at));
         preview.again += got.unwrap_or(0);
-        let first = kernel.state.stored_at(topic.id, queue, at.get()).map(UnixMillis::get);
+        let first =
+            kernel.state.first_span(topic.id, queue, at.get()..u64::MAX).map(|span| span.stored_at.get());
         preview.from_ms = preview.from_ms.into_iter().chain(first).min();
     }
     Ok(preview)

@@ -94,7 +94,10 @@ pub(crate) async fn propose(offsets: &Offsets, mut command: SendBack) -> Result<
 
 /// Redelivers the messages that remain in the retry topics of groups whose mode has changed to leases.
 pub(crate) async fn redeliver_by_leases(kernel: &Kernel) -> Result<(), Ended> {
-    for left in kernel.state.left_retries(TAKEN_MAX) {
+    let all = kernel.read_briefly(|| kernel.state.left_retries(TAKEN_MAX)).await;
+    for left in all.unwrap_or_else(|_| kernel.state.left_retries(TAKEN_MAX)) {
+        let readable = || left.references.iter().for_each(|(_, entry)| drop(letter_at(kernel, *entry)));
+        drop(kernel.read_briefly(readable).await);
         let retries = left.references.into_iter().filter_map(|(retry, entry)| {
             // An unreadable one stays in the retry topic and is tried again.
             let reference = letter_at(kernel, entry).ok()??;

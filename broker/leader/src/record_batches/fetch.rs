@@ -12,6 +12,7 @@
 //! A fetch returns only what is committed, so it needs a read barrier only before it reports an error.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::topic_config::TopicConfig;
@@ -21,8 +22,10 @@ use ledgermq_edge::request::records::{Bounds, Fetch, FetchQueue, FetchedBatch, F
 use ledgermq_edge::request::{CallContext, Refused, topic_not_found};
 use ledgermq_records::{Batch, BatchBuilder, Codec, HEADER_BYTES};
 use ledgermq_state::{Isolation, Span, SpanContent, SpanMarker, TopicId, TopicView};
+use tokio::time::Instant;
 
 use super::{RecordBatches, queue_bounds, timestamp};
+use crate::kernel::bucket::misses::{self, Missed};
 use crate::kernel::errors::Ended;
 use crate::kernel::long_poll::{self, LongPoll};
 use crate::kernel::queue_watchers::QueueWatch;
@@ -36,6 +39,8 @@ const SPANS_MAX: usize = 8_192;
 /// A batch that is encoded from single records ends with the message that takes it beyond this.
 const ENCODED_BYTES_MAX: usize = 1024 * 1024;
 const MARKER_BYTES: u32 = 78;
+/// While a fetch waits for the bucket, it looks at its local queues this often.
+const DOWNLOAD_WAIT: Duration = Duration::from_millis(50);
 
 /// What a fetch returns of one queue.
 #[derive(Default)]
@@ -54,6 +59,8 @@ struct Selection<'a> {
     is_truncated: bool,
     is_throttled: bool,
     grant: Option<Grant<'a>>,
+    /// The downloads that the queue's next record needs.
+    missed: Missed,
 }
 
 struct Fetching<'a> {
@@ -90,7 +97,13 @@ pub(super) async fn fetch(
         if has_failed(&selected) || is_truncated || bytes >= u64::from(request.bytes_min) || poll.is_over() {
             break;
         }
-        if poll.wakeup.is_none() {
+        let mut missed = Missed::default();
+        selected.iter_mut().flatten().for_each(|of| missed.append(std::mem::take(&mut of.missed)));
+        if !missed.is_empty() {
+            // The next selection reports a failure for its queue.
+            Box::pin(missed.wait(&record_batches.kernel, ends.min(Instant::now() + DOWNLOAD_WAIT))).await;
+            poll.check_again_now();
+        } else if poll.wakeup.is_none() {
             poll.wakeup = Some(record_batches.kernel.waiters.watch_queues(fetching.queues())?);
             poll.check_again_now();
         } else if let Some(index) = selected.iter().position(|of| of.as_ref().is_ok_and(|of| of.is_throttled))
@@ -116,6 +129,8 @@ pub(super) async fn fetch(
         results.push(selection.and_then(|selection| fetching.read(queue, selection, &mut total)));
         tokio::task::consume_budget().await;
     }
+    // A queue ends before a record that it could not read.
+    drop(misses::take());
     Ok(results)
 }
 
@@ -173,6 +188,13 @@ impl<'a> Fetching<'a> {
                 selection.is_throttled = selection.grant.is_none();
                 self.select_spans(topic.id, queue, end.get(), total, &mut selection);
                 total += selection.bytes;
+                selection.missed = misses::take();
+                let is_stuck = selection.spans.is_empty() && selection.gap.is_none();
+                if let Some(failure) =
+                    is_stuck.then(|| selection.missed.failure(&self.record_batches.kernel)).flatten()
+                {
+                    return Err(failure);
+                }
             }
             Ok(selection)
         });
@@ -214,6 +236,10 @@ impl<'a> Fetching<'a> {
                     let overlaps = span.position() > 0 && !selection.spans.is_empty();
                     if (!fits && total + selection.bytes > 0) || overlaps {
                         selection.is_truncated = true;
+                        return;
+                    }
+                    if !self.record_batches.kernel.state.is_ready(span.physical, span.record_bytes) {
+                        selection.is_truncated = !selection.spans.is_empty();
                         return;
                     }
                     selection.spans.push(span);

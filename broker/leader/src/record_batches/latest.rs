@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::kernel::Kernel;
 use crate::kernel::delivered::{DeliveryInfo, delivered};
 use crate::kernel::records::{is_batch, open_batch, read_record};
-use crate::messages::message_query::read_found;
+use crate::messages::message_query::{check_search_reach, read_found};
 use crate::topics::topic_config;
 
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
@@ -55,6 +55,7 @@ pub(super) async fn latest(kernel: &Kernel, name: &TopicName, key: &[u8]) -> Res
         let relocated = || kernel.state.addresses_version();
         let (before, sent) = (relocated(), lookup.search(false).await?);
         let found = if sent.is_some() { sent } else { lookup.search(true).await? };
+        let found = if found.is_some() { found } else { lookup.search_evicted()? };
         let stored = found.map(|found| read_record(kernel, found.entry)).transpose()?.flatten();
         lookup.check_kept()?;
         if (sent.is_some() && stored.is_some()) || relocated() == before {
@@ -182,6 +183,23 @@ impl<'a> Lookup<'a> {
                 self.pause().await?;
             }
         }
+    }
+
+    /// For a key that has no local message.
+    fn search_evicted(&self) -> Result<Option<Candidate>, Refused> {
+        let (state, topic) = (&self.kernel.state, self.topic.id);
+        let mut records = state.search_evicted_record_key(topic, self.key);
+        // The records of one queue ascend with their addresses.
+        records.sort_unstable_by_key(|record| std::cmp::Reverse(record.physical));
+        for record in records {
+            let Some((queue, addresses)) = self.messages_in(record)? else { continue };
+            let mut places =
+                addresses.iter().filter_map(|address| state.place_of_record(topic, queue, *address, None));
+            if let Some((offset, entry)) = places.next() {
+                return Ok(Some(Candidate { queue, offset, entry }));
+            }
+        }
+        check_search_reach(self.kernel, topic).map(|()| None)
     }
 
     /// The queue of a record and the addresses of its messages with the key, last first; `None` if it has none.

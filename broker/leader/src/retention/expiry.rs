@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ledgermq_common::PhysicalOffset;
+use ledgermq_common::local_window::LocalWindow;
 use ledgermq_edge::request::NotExecuted;
 use ledgermq_state::{
     BrokerState, CarryPlan, ExpireMessages, Expired, LogPins, Owed, Pinned, Proposal, QueueSizes, ReleaseLog,
@@ -33,9 +34,11 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::relocation::keep_relocating;
 use super::sealing::{keep_sealing, planning, seal};
 use super::size_limit::{self, Postponement, SizePlan};
+use super::tiering::keep_tiering;
 use super::{Retainer, waiting_retries};
 use crate::consumers::auto_creation::expire_idle_groups;
 use crate::defects::{self, Defect};
+use crate::kernel::bucket::Agreed;
 use crate::kernel::errors::Ended;
 use crate::kernel::{Kernel, records};
 
@@ -59,7 +62,7 @@ pub struct RetentionPass {
     pub holder: Option<Pinned>,
 }
 
-/// Runs retention, relocation and sealing.
+/// Runs retention, relocation, sealing and tiering.
 pub(crate) async fn keep_retention(retainer: Weak<Retainer>) {
     let Some(every) = retainer.upgrade().map(|retainer| retainer.kernel.settings.retention.check_interval_ms)
     else {
@@ -69,7 +72,8 @@ pub(crate) async fn keep_retention(retainer: Weak<Retainer>) {
     tokio::join!(
         keep_releasing(retainer.clone(), every),
         keep_relocating(retainer.clone(), every),
-        keep_sealing(retainer, every)
+        keep_sealing(retainer.clone(), every),
+        Box::pin(keep_tiering(retainer, every))
     );
 }
 
@@ -187,7 +191,11 @@ async fn carry_and_release(retainer: &Arc<Retainer>, log_bytes_max: Option<u64>)
     let may_hold = retainer.kernel.has_room_for_messages()
         && edge > retainer.kernel.state.retention_view().released_below;
     let when_short = planning(&retainer.kernel).is_short.then_some(settings.segment_bytes);
-    let log_bytes_max = log_bytes_max.into_iter().chain(when_short).min();
+    let window = match retainer.kernel.local_window() {
+        Agreed::Window(LocalWindow::Bytes(bytes)) => Some(bytes),
+        _ => None,
+    };
+    let log_bytes_max = log_bytes_max.into_iter().chain(when_short).chain(window).min();
     let held =
         move |state: &BrokerState| state.oldest_recent_rollback(now, settings.retention_ms, log_bytes_max);
     let held = if may_hold { read_blocking(&retainer.kernel, held).await? } else { None };

@@ -1,10 +1,11 @@
-//! Frees disk space: expires, compacts and relocates messages, and releases the log.
+//! Frees disk space: expires, compacts, relocates and evicts messages, and releases the log.
 
 mod evacuation;
 pub(crate) mod expiry;
 mod relocation;
 mod sealing;
 pub(crate) mod size_limit;
+pub(crate) mod tiering;
 mod waiting_retries;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub(crate) struct Retainer {
     /// What the last retention pass found; stale on a replica that no longer leads.
     last_pass: Mutex<RetentionPass>,
     unarchived_from: Mutex<Option<PhysicalOffset>>,
+    tiering_failures: tiering::Failures,
 }
 
 impl Retainer {
@@ -31,6 +33,7 @@ impl Retainer {
             consumers: Arc::clone(consumers),
             last_pass: Mutex::default(),
             unarchived_from: Mutex::default(),
+            tiering_failures: tiering::Failures::default(),
         })
     }
 }

@@ -166,6 +166,14 @@ fn plan(kernel: &Kernel, topic: &TopicView, mut changes: Values) -> Result<(Topi
             "topic {name} takes {takes} messages; only a NORMAL topic can be compacted"
         )));
     }
+    if after.is_compacted() && !topic.config.is_compacted() && kernel.state.is_tiered(topic.id) {
+        let why = format!(
+            "topic {} has messages in the bucket, which cannot be compacted; copy it to a new compacted topic, or wait \
+             until they have expired",
+            topic.name
+        );
+        return Err(Refused::new(Code::PreconditionFailed, why));
+    }
     if message_type == MessageType::Lite && (read, write) != (stored, stored) {
         return Err(bad(format!(
             "read.queues is {read} and write.queues {write}; LITE topic {} keeps its {stored} queues, because \

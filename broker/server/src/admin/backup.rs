@@ -35,6 +35,8 @@ use crate::node::Node;
 use crate::offline::backup::{base_to_wire, entry_to_wire};
 
 const PIECES_AHEAD: usize = 2;
+/// Begins the error of a leader whose copy is complete otherwise.
+pub(super) const LACKS_EVICTED: &str = "the backup would lack the evicted messages";
 
 impl AtLeader for ReadBackupRequest {
     type Response = BackupStream;
@@ -57,6 +59,16 @@ impl AtLeader for ReadBackupRequest {
             }
             other => not_exported(other),
         })?;
+        // After the copy has begun, so that no eviction in it is missed.
+        if !node.config().tiering.partial_backups
+            && let Some(object) = hosted.state().evicted_objects().needed().next()
+        {
+            return Err(Error::failed_precondition(format!(
+                "{LACKS_EVICTED}, which are only in {}. Protect them with versioning or replication of that bucket, and \
+                 set tiering.partial_backups = true on all nodes",
+                object.at.location
+            )));
+        }
         Ok(copy.stream(hosted, node.config().storage.catch_up_bytes_per_s))
     }
 

@@ -84,6 +84,20 @@ pub fn findings(node: &Node) -> Vec<Finding> {
             let ahead = |count| Finding { count, ..of_replica(Problem::LogTimeAhead, hosted.name(), needed) };
             findings.extend(hosted.log_time_lead_ms().map(ahead));
         }
+        let tiering = hosted.tiering_status();
+        let of_tiering = |problem, detail: String| of_replica(problem, hosted.name(), detail);
+        findings.extend(tiering.read_failure.map(|error| of_tiering(Problem::EvictedUnreadable, error)));
+        findings.extend(tiering.failures.into_iter().map(|error| of_tiering(Problem::TieringFailing, error)));
+        if hosted.leads() && !tiering.sources.is_empty() {
+            let finding = of_tiering(Problem::TieringDependsOnSource, tiering.sources.join(" and "));
+            findings.push(Finding { count: tiering.source_bytes, ..finding });
+        }
+        if tiering.returning_bytes > 0 {
+            findings.push(Finding {
+                count: tiering.returning_bytes,
+                ..of_tiering(Problem::TieringReturning, String::new())
+            });
+        }
         if let Some(status) = node.archive().map(|archive| archive.status(hosted.id())) {
             let of_archive = |problem, detail: &String| of_replica(problem, hosted.name(), detail.clone());
             findings.extend(status.failure().map(|error| of_archive(Problem::ArchiveFailing, error)));

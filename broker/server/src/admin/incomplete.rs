@@ -147,7 +147,10 @@ async fn leave(node: &Arc<Node>, hosted: &HostedGroup) -> Result<(), String> {
     let text = |status: tonic::Status| status.message().to_owned();
     // The leader opens the stream of a full backup only if the copy is complete.
     let probe = ReadBackupRequest { group: group.clone(), after: None, only_by_this_node: true };
-    drop(leader.read_backup(probe).await.map_err(text)?);
+    match leader.read_backup(probe).await {
+        Err(status) if !status.message().contains(super::backup::LACKS_EVICTED) => return Err(text(status)),
+        opened => drop(opened),
+    }
     if !can_be_spared(node, hosted, &status::members(node, hosted.id()).await) {
         return Err("another replica is down or is being replaced".to_owned());
     }

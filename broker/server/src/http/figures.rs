@@ -46,6 +46,7 @@ pub fn expose(node: &Arc<Node>) -> String {
     out.value(metrics::ledgermq_draining, u8::from(node.drain().is_draining()));
     expose_histories(node, &mut out);
     expose_archive(node, &mut out);
+    expose_tiering(node, &mut out);
     expose_remoting(node, &mut out);
     expose_web(node, &mut out);
     expose_kafka(node, &mut out);
@@ -120,6 +121,19 @@ fn expose_archive(node: &Node, out: &mut Exposition) {
     for (group, (_, status)) in statuses.iter().filter(|(_, (leads, _))| *leads) {
         family.sample(&[group.as_str()], status.gaps.len());
     }
+}
+
+fn expose_tiering(node: &Node, out: &mut Exposition) {
+    let statuses = of_replicas(node, |hosted| hosted.tiering_status());
+    let each = |value: fn(&ledgermq_leader::TieringStatus) -> u64| {
+        Vec::from_iter(statuses.iter().map(|(group, status)| (group.clone(), value(status))))
+    };
+    out.by_label(metrics::ledgermq_evicted_bytes, each(|of| of.evicted_bytes));
+    out.by_label(metrics::ledgermq_tiering_source_bytes, each(|of| of.source_bytes));
+    out.by_label(metrics::ledgermq_tiering_returning_bytes, each(|of| of.returning_bytes));
+    out.by_label(metrics::ledgermq_tiering_failing, each(|of| u64::from(!of.failures.is_empty())));
+    out.by_label(metrics::ledgermq_tiering_downloaded_bytes_total, each(|of| of.downloaded_bytes));
+    out.by_label(metrics::ledgermq_tiering_failed_downloads_total, each(|of| of.failed_downloads));
 }
 
 fn expose_web(node: &Node, out: &mut Exposition) {

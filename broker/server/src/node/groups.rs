@@ -49,6 +49,7 @@ pub struct Shared {
     pub closed: Arc<ClosedGroups>,
     pub diverged: Arc<DivergedLogs>,
     pub archive: Option<Arc<Archive>>,
+    pub tiering: Arc<ledgermq_leader::Tiering>,
     /// The runtime of Raft.
     pub raft: tokio::runtime::Handle,
 }
@@ -153,6 +154,7 @@ pub async fn open(
         name: name.clone(),
         records: Arc::new(group.clone()),
         blocking: Blocking::ThreadPool,
+        tiering: Some(Arc::clone(&shared.tiering)),
         group,
         state,
         waiters,

@@ -19,6 +19,7 @@ pub(crate) mod peers;
 pub(crate) mod repair;
 pub mod stalls;
 mod start_error;
+pub mod tiering;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -29,6 +29,8 @@ pub enum StartError {
     Tls(String),
     #[error("archive.url = {0}")]
     Archive(#[from] ledgermq_backup::BackupError),
+    #[error("tiering.url = {0}")]
+    Tiering(String),
     #[error(transparent)]
     PeerTls(#[from] PeerTlsError),
     #[error(transparent)]

@@ -85,6 +85,9 @@ impl<'a> Plan<'a> {
         let (mut last, mut last_at) = (contents.survey.last.map(|id| id.index).max(begin), contents.last_at);
         problems.extend(contents.survey.damage.iter().map(ToString::to_string));
         problems.extend(contents.incomplete.iter().map(|why| format!("{directory}: {why}")));
+        problems.extend(contents.evicted_to.iter().map(|location| {
+            format!("the backup of {name} lacks the evicted messages, which are only in {location}; a restore needs them")
+        }));
         let mut needed =
             contents.survey.damage.iter().filter(|it| it.last_lost.is_none_or(|it| Some(it) > begin));
         if let Some(lost) = needed.find_map(|damage| damage.first_lost) {

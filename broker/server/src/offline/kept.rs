@@ -147,3 +147,17 @@ pub(super) fn visit_referenced(
     }
     Ok(())
 }
+
+/// Names the messages of these topics, or of all, that an export may lack because they were evicted.
+pub(super) fn evicted(state: &BrokerState, topics: &[String]) -> Vec<String> {
+    let wanted = state.each_topic().filter(|topic| topics.is_empty() || topics.contains(&topic.name));
+    let problems = wanted.filter_map(|topic| {
+        let messages = Some(state.evicted_amount(topic.id).messages).filter(|messages| *messages > 0)?;
+        Some(format!(
+            "{messages} messages of topic {} were evicted to a bucket, and the export may lack them; read them from a \
+             running or restored cluster",
+            topic.name
+        ))
+    });
+    problems.collect()
+}

@@ -211,6 +211,10 @@ pub fn export(
         output.put(&mut reader, (base, is_exact), None, found)
     })?;
     output.summary.problems.append(&mut reader.problems);
+    if log.begins_after().is_some() {
+        state.attach_kept_files(files);
+        output.summary.problems.extend(kept::evicted(&state, &output.filter.topics));
+    }
     Ok(output.summary)
 }
 

@@ -9,7 +9,7 @@ use ledgermq_raft_store::offline::{Step, StoppedLog, StoredSnapshot, Survey};
 use ledgermq_raft_store::store::{EntryKind, StoredEntry};
 use ledgermq_raft_store::{AppliedEntry, SnapshotReader, StateMachine as _};
 use ledgermq_state::{
-    Answer, BrokerState, CHECKPOINT_BYTES, CheckpointMode, Command, KeptFiles, NobodyWaits, Roster,
+    Answer, BrokerState, CHECKPOINT_BYTES, CheckpointMode, Command, KeptFiles, Location, NobodyWaits, Roster,
     StateConfig,
 };
 use tempfile::TempDir;
@@ -108,6 +108,8 @@ pub(super) struct Contents {
     /// Set if the state refers to messages before `base`, as on a replica that was still catching up.
     pub(super) incomplete: Option<String>,
     pub(super) kept: Kept,
+    /// Where messages are that may be only in a bucket.
+    pub(super) evicted_to: Option<Location>,
 }
 
 impl Contents {
@@ -116,10 +118,15 @@ impl Contents {
         let (mut base, mut last_at, mut roster) = (None, UnixMillis(0), None);
         let (mut released, mut feature_level) = (PhysicalOffset(0), FeatureLevel::FIRST);
         let (kept, mut lacking) = (super::kept::open(log)?, None);
+        let (files, mut evicted_to, mut reserved_in) = (kept.store.current(), None, None);
         if let Some(begin) = log.begins_after() {
             let (snapshot, replay) = restore_base(log, begin)?;
             (last_at, roster) = (replay.state.now(), replay.state.roster());
             (released, feature_level) = (replay.state.retained_from(), replay.state.feature_level());
+            let objects = replay.state.evicted_objects();
+            let remote = objects.needed().find(|object| !files.has_returned(object.at.number));
+            evicted_to = remote.map(|object| Location::clone(&object.at.location));
+            reserved_in = objects.location.as_deref().cloned();
             lacking = replay.find_lacking_kept(log, &snapshot, kept.store.current())?;
             base = Some(snapshot);
         }
@@ -134,6 +141,13 @@ impl Contents {
                 {
                     roster = Some(set);
                 }
+                Ok((_, Command::ReserveObjects(reserve))) => reserved_in = Some(reserve.location),
+                Ok((_, Command::EvictQueues(_))) => evicted_to.clone_from(&reserved_in),
+                Ok((_, Command::ReturnObjects(all)))
+                    if files.has_returned(all.next_number.saturating_sub(1)) =>
+                {
+                    evicted_to = None;
+                }
                 Ok((_, Command::RewindTime(rewind))) => last_at = rewind.to,
                 Ok((_, Command::ReleaseLog(release))) => released = released.max(release.below),
                 Ok((_, Command::RaiseFeatureLevel(raise))) => feature_level = feature_level.max(raise.level),
@@ -146,7 +160,16 @@ impl Contents {
                 "the replica lacks the retained messages between the physical offsets {released} and {at}"
             )
         });
-        Ok(Self { survey, base, last_at, roster, feature_level, incomplete: incomplete.or(lacking), kept })
+        Ok(Self {
+            survey,
+            base,
+            last_at,
+            roster,
+            feature_level,
+            incomplete: incomplete.or(lacking),
+            kept,
+            evicted_to,
+        })
     }
 
     /// Fails unless the kept files are whole, and fit a log that ends at `last`. Files that are ahead of it may have

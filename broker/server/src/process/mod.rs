@@ -180,6 +180,7 @@ impl Broker {
         let schemas = access::schemas(&config);
         let front_config = front_config(&config)?;
         let archive = archive::Archive::open(&config.archive)?.map(Arc::new);
+        let tiering = crate::node::tiering::open(&config).map_err(StartError::Tiering)?;
         let data_dir = DataDir::claim(&config.storage.data_dir, &config.cluster.name, config.node_id())?;
         admission.keep_lists_in(data_dir.root())?;
         let data_dir = Arc::new(data_dir);
@@ -225,6 +226,7 @@ impl Broker {
             closed: Arc::clone(&closed),
             diverged: Arc::default(),
             archive,
+            tiering,
             raft: raft.handle(),
         });
         let peers = PeerServer::new();

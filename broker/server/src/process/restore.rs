@@ -17,6 +17,7 @@
 
 mod access_changes;
 mod check;
+mod evicted;
 mod import;
 mod stamps;
 mod target;
@@ -37,6 +38,7 @@ use ledgermq_proto::admin::{NodeAddresses, Roster};
 
 pub use self::access_changes::{AccessChange, LaterAccessChanges};
 pub use self::check::{Gap, check};
+pub use self::evicted::Evicted;
 pub use self::target::{Span, Target, check_objects, open, span};
 use crate::config::{BrokerConfig, GroupEntry, NodeEntry};
 use crate::execution::HostedGroup;

@@ -51,6 +51,7 @@ mod size_limit;
 mod start;
 mod support;
 mod three_nodes;
+mod tiering;
 mod topic_config;
 mod trace;
 mod transaction_conflicts;

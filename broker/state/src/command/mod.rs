@@ -96,6 +96,9 @@ pub use crate::routing::commands::generation::{
     encode_append_in_order, encoded_append_in_order_bytes,
 };
 pub use crate::routing::commands::removal::{AdvanceRemoval, RemovalStage};
+pub use crate::storage::commands::eviction::{
+    EvictQueues, ForgetObjects, MoveObjects, ObjectContent, ReserveObjects, ReturnObjects,
+};
 pub use crate::storage::commands::relocation::RelocateQueue;
 pub use crate::storage::commands::seal::{CopyRecord, Seal, SealQueues};
 pub use crate::timers::commands::{

@@ -427,6 +427,7 @@ fn commands() -> impl Strategy<Value = Command> {
         }),
         members(),
         retries(),
+        objects(),
         access(),
         (any::<u32>(), any::<u64>()).prop_map(|(id, client)| {
             Command::ReleaseClient(ReleaseClient {
@@ -435,6 +436,19 @@ fn commands() -> impl Strategy<Value = Command> {
             })
         }),
     ]
+}
+
+fn objects() -> impl Strategy<Value = Command> {
+    (0..4, "[a-z/]{0,8}", vec(any::<(u64, u64)>(), 0..4)).prop_map(|(kind, url, objects)| {
+        let numbers = Vec::from_iter(objects.iter().map(|(number, _)| *number));
+        let location = crate::Location { folder: url.to_uppercase(), url };
+        match kind {
+            0 => Command::ReserveObjects(ReserveObjects { location, objects, at: UnixMillis(7) }),
+            1 => Command::MoveObjects(MoveObjects { location, numbers }),
+            2 => Command::ForgetObjects(ForgetObjects { numbers }),
+            _ => Command::ReturnObjects(ReturnObjects { next_number: numbers.len() as u64 }),
+        }
+    })
 }
 
 fn access() -> impl Strategy<Value = Command> {

@@ -116,6 +116,8 @@ macro_rules! record_table {
             RecordedPauses(Alone) = b"T\x04",
             RunsSince(Alone) = b"c\x06",
             ParentReader((TopicId, ConsumerGroupId)) = b"l\x05",
+            ObjectNumbering(Alone) = b"r\x23",
+            EvictedObject(u64) = b"r\x24",
         }
     };
 }

@@ -81,13 +81,16 @@ impl Rewind {
 pub(crate) struct TimeCaps(Option<(Arc<CapsOfTopic>, u32)>);
 
 impl TimeCaps {
+    /// Corrects the store time of one offset.
+    pub(crate) fn of(&self, offset: u64, stored_at: UnixMillis) -> UnixMillis {
+        let Some((caps, queue)) = &self.0 else { return stored_at };
+        let applying = caps.iter().filter(|(_, ends)| ends.get(queue).is_some_and(|end| offset < *end));
+        applying.fold(stored_at, |at, (cap, _)| at.min(*cap))
+    }
+
     pub(crate) fn correct(&self, spans: &mut [Span]) {
-        let Some((caps, queue)) = &self.0 else { return };
-        for (cap, ends) in caps.iter() {
-            let end = ends.get(queue).copied().unwrap_or(0);
-            for span in spans.iter_mut().filter(|span| span.first < end) {
-                span.stored_at = span.stored_at.min(*cap);
-            }
+        if self.0.is_some() {
+            spans.iter_mut().for_each(|span| span.stored_at = self.of(span.first, span.stored_at));
         }
     }
 }
@@ -115,6 +118,10 @@ impl Kernel {
 
     pub(crate) fn time_caps(&self, topic: TopicId, queue: QueueId) -> TimeCaps {
         TimeCaps(self.rewinds.caps.get(&topic).map(|caps| (Arc::clone(caps), queue.get())))
+    }
+
+    pub(crate) fn has_time_caps(&self, topic: TopicId) -> bool {
+        self.rewinds.caps.contains_key(&topic)
     }
 
     pub(super) fn drop_time_caps(&mut self, topic: TopicId) {

@@ -21,6 +21,7 @@ use crate::names::TopicId;
 use crate::retention::HasRetention;
 use crate::retention::relocation::sizes::SizeCache;
 use crate::routing::{HasRouting, Routing};
+use crate::storage::evicted::reads::ObjectCache;
 use crate::storage::kept::KeptFiles;
 use crate::storage::kept::store::KeptStore;
 use crate::storage::{HasStorage, Storage};
@@ -135,6 +136,10 @@ impl HasStorage for Applied {
 
     fn kept_store(local: &Local) -> Option<&Arc<KeptStore>> {
         local.kept.get()
+    }
+
+    fn object_cache(local: &Local) -> Option<&Arc<dyn ObjectCache>> {
+        local.objects.get()
     }
 }
 

@@ -9,14 +9,16 @@ use ledgermq_common::QueueId;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::BrokerState;
+use super::records::RecordValue;
 use super::snapshot::Captured;
-use crate::encoding::record_keys::{RecordKey, TimerKey};
+use crate::encoding::record_keys::TimerKey;
 use crate::index::consume_queue::QueueKey;
 use crate::index::consume_queue::span::SpanContent;
 use crate::index::runs::sorted::Entry as _;
 use crate::kernel::scalars::Scalars;
 use crate::kernel::window_files::put_id;
 use crate::names::TopicId;
+use crate::storage::evicted::object::ObjectStatus;
 use crate::storage::reads::Isolation;
 
 /// Index entries read at a time.
@@ -106,11 +108,19 @@ fn records(captured: &mut Captured) -> u64 {
     // Not which entry came last: a snapshot stands for entries that are no commands, too.
     Scalars { applied: None, ..captured.scalars }.put(&mut scalars);
     hash.update(&scalars);
-    for (key, value) in captured.take_records().filter(|(key, _)| !matches!(key, RecordKey::PendingSeal(_))) {
+    for (key, value) in captured.take_records().filter(|(_, value)| !differs_between_replicas(value)) {
         hash.update(&key.encode());
         hash.update(&value.encode());
     }
     hash.digest()
+}
+
+fn differs_between_replicas(record: &RecordValue) -> bool {
+    match record {
+        RecordValue::PendingSeal(_) => true,
+        RecordValue::EvictedObject(object) => object.status == ObjectStatus::Returning,
+        _ => false,
+    }
 }
 
 fn keys(captured: &Captured) -> u64 {

@@ -179,6 +179,11 @@ dispatch! {
     SealQueues(body) -> Sealed(u32) =
         Ok(self.storage.seal_queues(&mut self.kernel, &mut self.batches, &body));
     CopyRecord(_) -> Copied(PhysicalOffset) = Ok(CopyRecord::record_at(payload_at));
+    ReserveObjects(body) -> Reserved(u64) = Ok(self.storage.reserve_objects(&mut self.kernel, body));
+    EvictQueues(body) -> Evicted(u32) = Ok(self.storage.evict_queues(&mut self.kernel, &self.batches, body));
+    MoveObjects(body) -> Noted = { self.storage.move_objects(&mut self.kernel, body); Ok(()) };
+    ForgetObjects(body) -> Noted = { self.storage.forget_objects(&mut self.kernel, &body); Ok(()) };
+    ReturnObjects(body) -> Noted = { self.storage.return_objects(&mut self.kernel, &body); Ok(()) };
 
     // kafka
     InitProducer(body) -> Coordinated(CoordinatorOutcome) =

@@ -77,7 +77,7 @@ impl Applied {
         command: &ExpireMessages,
         effects: &mut Effects,
     ) -> Result<Expired, Refusal> {
-        let Some(mut deleted) = expire(&mut self.kernel, &self.access, command)? else {
+        let Some(mut deleted) = expire(&mut self.kernel, &self.access, &self.storage, command)? else {
             return Ok(Expired { messages: 0, unread: 0 });
         };
         self.each_feature(|feature, kernel| feature.messages_deleted(kernel, &mut deleted, effects));

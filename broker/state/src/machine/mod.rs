@@ -50,6 +50,7 @@ use crate::kernel::state::State;
 use crate::log_target::LOG_TARGET;
 use crate::retention::relocation::sizes::SizeCache;
 use crate::storage::HasStorage as _;
+use crate::storage::evicted::reads::ObjectCache;
 use crate::storage::kept::store::KeptStore;
 
 /// A checkpoint is due after so many entries, index entries or bytes of commands, whichever comes first: it
@@ -138,6 +139,7 @@ pub(crate) struct Local {
     pub(super) is_sole_replica: AtomicBool,
     asserts_invariants: AtomicBool,
     pub(super) kept: OnceLock<Arc<KeptStore>>,
+    pub(super) objects: OnceLock<Arc<dyn ObjectCache>>,
     pub(super) durability: Mutex<Durability>,
     durability_changed: Condvar,
     checkpoint_due: Option<CheckpointDue>,
@@ -222,6 +224,7 @@ impl BrokerState {
                 files: Mutex::new(files),
                 shared: OnceLock::new(),
                 kept: OnceLock::new(),
+                objects: OnceLock::new(),
                 durability: Mutex::new(Durability { durable, ..Durability::default() }),
                 durability_changed: Condvar::new(),
                 checkpoint_due: every_bytes.map(|every_bytes| CheckpointDue { every_bytes, told: due }),
@@ -330,6 +333,11 @@ impl BrokerState {
     /// Call it before the group opens. A state without kept files executes no seal.
     pub fn attach_kept_store(&self, store: KeptStore) {
         self.attach_kept_files(self.local.kept.get_or_init(|| Arc::new(store)).current());
+    }
+
+    /// A state without a cache can read no evicted message.
+    pub fn attach_object_cache(&self, cache: Arc<dyn ObjectCache>) {
+        self.local.objects.get_or_init(|| cache);
     }
 
     pub(crate) fn replace(&self, mut state: Applied) {

@@ -11,6 +11,7 @@ use crate::kernel::feature::DeletedMessages;
 use crate::kernel::references::Owed;
 use crate::kernel::refusal::Refusal;
 use crate::names::MessageIdHash;
+use crate::storage::Storage;
 use crate::timers::Timers;
 use crate::transactions::Transactions;
 use crate::transactions::commands::conflict::TransactionRef;
@@ -28,6 +29,7 @@ pub struct Expired {
 pub(crate) fn expire(
     kernel: &mut Kernel,
     access: &Access,
+    storage: &Storage,
     command: &ExpireMessages,
 ) -> Result<Option<DeletedMessages>, Refusal> {
     let ExpireMessages { topic, stored_before, cause, retention, .. } = *command;
@@ -51,6 +53,10 @@ pub(crate) fn expire(
     }
     let mut queues = Vec::new();
     for &(queue, min) in &command.queues {
+        // The size of the log is no reason to delete what is in the bucket, and a queue can lose only its start.
+        if cause == ExpiryCause::Size && storage.evicted().live_end((topic, queue.get())) > 0 {
+            continue;
+        }
         let Some(deleted) = kernel.delete_messages(topic, queue.get(), min) else { continue };
         kernel.references.progress.expired_messages += deleted.end - deleted.start;
         queues.push((queue.get(), deleted));

@@ -46,7 +46,10 @@ impl<S: HasRetention> State<S> {
     /// The bytes of the records in each queue of a topic that has messages. Long queues are sampled.
     pub fn estimate_queue_bytes(&self, topic: TopicId) -> BTreeMap<QueueId, u64> {
         let estimate = |(queue, range): (QueueId, std::ops::Range<u64>)| {
-            let (step, mut total) = ((range.end - range.start).div_ceil(SAMPLED_PARTS), 0);
+            let evicted = self.evicted_sizes(topic, queue, range.start);
+            let range = evicted.last().map_or(range.start, |(end, _)| *end)..range.end;
+            let step = range.end.saturating_sub(range.start).div_ceil(SAMPLED_PARTS).max(1);
+            let mut total: u128 = evicted.iter().map(|(_, bytes)| u128::from(*bytes)).sum();
             for start in range.clone().step_by(step as usize) {
                 let end = range.end.min(start + step);
                 let mut spans =
@@ -132,12 +135,16 @@ impl<S: HasRetention> State<S> {
             .filter(|known| known.conditions == conditions)
             .unwrap_or_else(|| Measured { conditions, ..Measured::default() });
         let from = of.steps.back().map_or(0, |(end, _)| *end).max(bounds.start);
-        for span in self.spans_within(topic, queue, from..bounds.stable_end, Isolation::Uncommitted) {
+        let evicted = self.evicted_sizes(topic, queue, from);
+        let local = evicted.last().map_or(from, |(end, _)| *end)..bounds.stable_end;
+        let local = self.spans_within(topic, queue, local, Isolation::Uncommitted).map(|span| {
             let is_new = !of.last_span.replace(span).is_some_and(|last| span.continues(&last));
-            let bytes = if is_new { u64::from(span.record_bytes) } else { 0 };
+            (span.end(), if is_new { u64::from(span.record_bytes) } else { 0 })
+        });
+        for (end, bytes) in evicted.into_iter().chain(local) {
             match of.steps.back_mut() {
-                Some(last) if last.1 < step || bytes == 0 => *last = (span.end(), last.1 + bytes),
-                _ => of.steps.push_back((span.end(), bytes)),
+                Some(last) if last.1 < step || bytes == 0 => *last = (end, last.1 + bytes),
+                _ => of.steps.push_back((end, bytes)),
             }
             of.bytes += bytes;
             while let Some(&(end, first)) = of.steps.front()

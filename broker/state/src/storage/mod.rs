@@ -1,7 +1,8 @@
-//! Where the messages of a queue are stored: at their first place in the log, relocated, or in kept files. Every read
+//! Where the messages of a queue are stored: at their first place in the log, relocated, in kept files or in a bucket. Every read
 //! of a queue passes through this feature.
 
 pub(crate) mod commands;
+pub(crate) mod evicted;
 pub(crate) mod kept;
 pub(crate) mod opened_batch;
 pub(crate) mod reads;
@@ -16,6 +17,8 @@ use std::sync::Arc;
 use ledgermq_common::PhysicalOffset;
 
 use self::commands::seal::Seal;
+use self::evicted::Evicted;
+use self::evicted::reads::ObjectCache;
 use self::kept::store::KeptStore;
 use self::kept::{KeptFiles, QueueRef};
 use self::relocations::Relocation;
@@ -35,6 +38,7 @@ pub(crate) struct Storage {
     pending_seals: BTreeMap<QueueRef, Arc<PendingSeal>>,
     /// Those of this replica.
     kept: Arc<KeptFiles>,
+    evicted: Evicted,
 }
 
 pub(crate) trait HasStorage: HasBatches {
@@ -44,11 +48,14 @@ pub(crate) trait HasStorage: HasBatches {
     fn attach_kept_files(&mut self, files: Arc<KeptFiles>);
 
     fn kept_store(local: &Self::Local) -> Option<&Arc<KeptStore>>;
+
+    fn object_cache(local: &Self::Local) -> Option<&Arc<dyn ObjectCache>>;
 }
 
 impl Feature for Storage {
     fn topic_deleted(&mut self, kernel: &mut Kernel, topic: TopicId) {
         self.drop_relocations(kernel, topic);
+        self.evicted.drop_topic(kernel, topic);
         self.drop_seals(kernel, topic);
     }
 
@@ -59,13 +66,16 @@ impl Feature for Storage {
     fn queues_added(&mut self, _: &mut Kernel, _: TopicId, _: Range<u32>) {}
 
     fn messages_deleted(&mut self, kernel: &mut Kernel, deleted: &mut DeletedMessages, _: &mut Effects) {
-        for (queue, _) in &deleted.queues {
+        for (queue, offsets) in &deleted.queues {
+            self.evicted.drop_below(kernel, (deleted.topic, *queue), offsets.end);
             self.settle_seal(kernel, (deleted.topic, *queue));
         }
     }
 
     /// Reads correct the store times with the kernel's caps.
-    fn time_rewound(&mut self, _: &mut Kernel, _: Rewind, _: &mut Effects) {}
+    fn time_rewound(&mut self, kernel: &mut Kernel, rewind: Rewind, _: &mut Effects) {
+        self.evicted.rewind(kernel, rewind);
+    }
 
     fn history_began(&mut self, _: &mut Kernel) {}
 
@@ -91,6 +101,7 @@ impl Feature for Storage {
         for queue in self.pending_seals.keys() {
             require(self.seals.contains_key(queue), "pending seal of topic", queue.0.get())?;
         }
+        self.evicted.check_invariants(kernel)?;
         kernel.require_topics("relocation of topic", self.relocations.keys().map(|queue| queue.0))
     }
 }

@@ -9,6 +9,9 @@
 //! | a message of an open transaction | returns it | `None` | ends before it |
 //! | another one above the last stable offset | returns it | returns it | ends before it |
 //!
+//! An evicted offset whose index entry is not downloaded yet has a [pending span](super::evicted::reads), with which
+//! every read ends.
+//!
 //! The message at an offset never changes, although it may be relocated. A read may therefore take the state lock
 //! several times, and never reads a file under it.
 
@@ -18,7 +21,10 @@ use std::sync::Arc;
 use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{QueueId, QueueOffset};
 
+use super::evicted::object::EvictedObject;
+use super::evicted::reads::is_pending;
 use super::kept::KeptFiles;
+use super::kept::section::Section;
 use super::{HasStorage, Storage};
 use crate::batches::Batches;
 use crate::index::consume_queue::span::{IndexEntry, Span};
@@ -74,14 +80,24 @@ struct View(Source, TimeCaps);
 
 enum Source {
     Kept { files: Arc<KeptFiles>, topic: TopicId, queue: QueueId, offsets: Range<u64>, spans_max: usize },
+    Evicted { object: Arc<EvictedObject>, section: Section, offsets: Range<u64>, spans_max: usize },
     Logged(QueueView),
 }
 
 impl View {
-    fn read(self) -> (Vec<Span>, u64) {
+    fn read(self, state: &State<impl HasStorage>) -> (Vec<Span>, u64) {
         let (mut spans, next) = match self.0 {
             Source::Kept { files, topic, queue, offsets, spans_max } => {
                 files.spans(topic, queue, offsets, spans_max)
+            }
+            Source::Evicted { object, section, offsets, spans_max } => {
+                let mut spans = Vec::new();
+                let next = state.open_object(object).section(&section).read_spans(
+                    offsets.clone(),
+                    spans_max,
+                    &mut spans,
+                );
+                (spans, next.unwrap_or(offsets.end))
             }
             Source::Logged(view) => view.read(),
         };
@@ -127,17 +143,20 @@ impl Storage {
         }
     }
 
-    /// The offsets of a queue that are in no kept file.
+    /// The offsets of a queue that are in no kept file and no object.
     pub(super) fn logged_part(&self, kernel: &Kernel, topic: TopicId, queue: QueueId) -> Part {
         let range = kernel.range(topic, queue.get()).unwrap_or_default();
         Part {
             key: QueueKey::new(topic, queue),
-            from: range.min.max(self.kept_end((topic, queue.get()))),
+            from: range
+                .min
+                .max(self.kept_end((topic, queue.get())))
+                .max(self.evicted.end((topic, queue.get()))),
             to: range.max,
         }
     }
 
-    /// Those within `offsets` that are.
+    /// Those within `offsets` that the kept files have, or had until they were evicted.
     fn kept_part(
         &self,
         kernel: &Kernel,
@@ -173,9 +192,24 @@ impl Storage {
         topic: TopicId,
         queue: QueueId,
         from: u64,
-        to: u64,
+        mut to: u64,
         spans_max: usize,
     ) -> Option<View> {
+        if let Some((object, of)) = self.evicted.sections_from((topic, queue.get()), from).next() {
+            let start = from.max(kernel.range(topic, queue.get())?.min);
+            // Before a returning section, the kept files have those that are back.
+            if start < of.section.from && start < self.kept_end((topic, queue.get())) {
+                to = to.min(of.section.from);
+            } else {
+                let (object, section) = (Arc::clone(object), of.section);
+                let offsets =
+                    Some(start.max(section.from)..to.min(section.to)).filter(|of| !of.is_empty())?;
+                return Some(View(
+                    Source::Evicted { object, section, offsets, spans_max },
+                    kernel.time_caps(topic, queue),
+                ));
+            }
+        }
         if let Some((files, offsets)) = self.kept_part(kernel, topic, queue, from..to) {
             let source = Source::Kept { files, topic, queue, offsets, spans_max };
             return Some(View(source, kernel.time_caps(topic, queue)));
@@ -241,7 +275,7 @@ impl<S: HasStorage> State<S> {
                 || !applied.storage().has_aborted(applied.batches(), topic, queue.get())
             {
                 drop(applied);
-                return view.read();
+                return view.read(self);
             }
             // Expiry and compaction make the state forget aborted ranges.
             let version = |applied: &S| {
@@ -250,7 +284,7 @@ impl<S: HasStorage> State<S> {
             };
             let before = version(&applied);
             drop(applied);
-            let (mut spans, next) = view.read();
+            let (mut spans, next) = view.read(self);
             let applied = self.applied_state();
             if version(&applied) == before {
                 let aborted =
@@ -278,6 +312,9 @@ impl<S: HasStorage> State<S> {
         let steps = std::iter::from_fn(move || {
             let (spans, next) = self.spans(topic, queue, offsets.clone(), step, isolation);
             step = (step * 4).min(STEP_SPANS);
+            if spans.last().is_some_and(|last| is_pending(last.physical)) {
+                offsets.end = next;
+            }
             (std::mem::replace(&mut offsets.start, next) < next).then_some(spans)
         });
         steps.flatten()
@@ -305,7 +342,7 @@ impl<S: HasStorage> State<S> {
             );
             applied.storage().view(applied.kernel(), topic, queue, from, to, 1).filter(|_| !is_hidden)?
         };
-        view.read().0.first()?.entries().next().map(|(_, entry)| entry)
+        view.read(self).0.first()?.entries().next().map(|(_, entry)| entry)
     }
 
     pub fn visibility(&self, topic: TopicId, queue: QueueId, offset: u64) -> Visibility {
@@ -344,6 +381,9 @@ impl<S: HasStorage> State<S> {
                 .extend(entries.by_ref().take(wanted).map(|(offset, entry)| (QueueOffset(offset), entry)));
             at = entries.next().map_or(next, |(offset, _)| offset);
             empty_steps += usize::from(messages.len() == before);
+            if messages.last().is_some_and(|(_, last)| is_pending(last.physical)) {
+                break;
+            }
         }
         QueueRead { messages, next: QueueOffset(at) }
     }
@@ -381,17 +421,49 @@ impl<S: HasStorage> State<S> {
         last.split_off(last.len().saturating_sub(max as usize))
     }
 
-    /// When the queue stored what it has at `offset`, or else at the next offset that was not removed.
+    /// When the queue stored what it has at `offset`, or else at the next offset that was not removed. It is an
+    /// estimate for an evicted message.
     pub fn stored_at(&self, topic: TopicId, queue: QueueId, offset: u64) -> Option<UnixMillis> {
         let start = self.queue_bounds(topic, queue)?.start;
-        self.first_span(topic, queue, offset..u64::MAX).filter(|_| offset >= start).map(|span| span.stored_at)
+        let exact = || self.first_span(topic, queue, offset..u64::MAX).map(|span| span.stored_at);
+        (offset >= start).then(|| self.estimated_store_time(topic, queue, offset).or_else(exact))?
     }
 
     /// The first message of a queue that was stored at `at` or later; the end where there is none.
     pub fn offset_at(&self, topic: TopicId, queue: QueueId, at: UnixMillis) -> Option<QueueOffset> {
         let range = self.applied_state().kernel().range(topic, queue.get())?;
         // Store times of a queue never go back: they are log time.
-        Some(QueueOffset(self.bisect(topic, queue, range.min..range.max, |span| span.stored_at < at)))
+        let offsets = self.narrow_by_time(topic, queue, range.min..range.max, at);
+        Some(QueueOffset(self.bisect(topic, queue, offsets, |span| span.stored_at < at)))
+    }
+
+    /// Leaves at most one evicted section for a search by time, without reading any.
+    fn narrow_by_time(
+        &self,
+        topic: TopicId,
+        queue: QueueId,
+        offsets: Range<u64>,
+        at: UnixMillis,
+    ) -> Range<u64> {
+        let (mut low, mut high) = (offsets.start, offsets.end);
+        while low < high {
+            let end = self.evicted_end(topic, queue).min(high);
+            if end <= low {
+                break;
+            }
+            let middle = low + (end - low) / 2;
+            match self.evicted_times(topic, queue, middle) {
+                Some((section, [_, last])) if last < at => low = section.end.min(high),
+                Some((section, [first, _])) if first >= at => high = section.start.max(low),
+                Some((section, _)) => return section.start.max(low)..section.end.min(high),
+                None => match self.first_span(topic, queue, middle..middle + 1) {
+                    Some(span) if span.stored_at < at => low = span.end(),
+                    Some(_) => high = middle,
+                    None => break,
+                },
+            }
+        }
+        low..high
     }
 
     /// Returns the offset after the last span within `offsets` for which `is_before` holds.
@@ -422,7 +494,9 @@ impl<S: HasStorage> State<S> {
         timestamp: i64,
     ) -> Option<Span> {
         let applied = self.applied_state();
-        let kept = applied.storage().kept_part(applied.kernel(), topic, queue, offsets.clone());
+        let (key, min) = ((topic, queue.get()), applied.kernel().range(topic, queue.get())?.min);
+        let local_start = offsets.start.max(applied.storage().evicted.live_end(key));
+        let kept = applied.storage().kept_part(applied.kernel(), topic, queue, local_start..offsets.end);
         let searches: Vec<_> = {
             let clip = |part: Part| Part {
                 from: part.from.max(offsets.start),
@@ -441,7 +515,10 @@ impl<S: HasStorage> State<S> {
                 .sections(topic, queue, offsets.clone())
                 .find_map(|of| of.first_reaching(offsets.clone(), timestamp))
         });
-        in_kept.or_else(|| searches.into_iter().find_map(|search| search.finish()))
+        let evicted = offsets.start.max(min)..in_kept.map_or(offsets.end, |span| span.first);
+        self.first_evicted_reaching(key, evicted, timestamp)
+            .or(in_kept)
+            .or_else(|| searches.into_iter().find_map(|search| search.finish()))
     }
 
     /// The greatest [`Span::max_timestamp`] within `offsets`.
@@ -469,22 +546,21 @@ impl<S: HasStorage> State<S> {
     /// Changes whenever a message gets another address.
     pub fn addresses_version(&self) -> (u64, u64) {
         let applied = self.applied_state();
-        (applied.kernel().references.progress.carried_records, applied.storage().kept.version)
+        (
+            applied.kernel().references.progress.carried_records,
+            applied.storage().kept.version + applied.storage().evicted.changes,
+        )
     }
 
     /// The parts of a queue that are in the log, each with its first span, all of one moment.
-    pub(crate) fn first_spans(
-        &self,
-        topic: TopicId,
-        queue: QueueId,
-    ) -> impl Iterator<Item = (Part, Span)> + use<S> {
+    pub(crate) fn first_spans(&self, topic: TopicId, queue: QueueId) -> impl Iterator<Item = (Part, Span)> {
         let applied = self.applied_state();
         let mut parts = applied
             .storage()
             .parts(applied.kernel(), topic, queue)
             .map(|part| (part, applied.storage().view_of_part(applied.kernel(), topic, queue, part, 1)));
         let views = [parts.next(), parts.next(), parts.next()];
-        views.into_iter().flatten().filter_map(|(part, view)| Some((part, *view.read().0.first()?)))
+        views.into_iter().flatten().filter_map(|(part, view)| Some((part, *view.read(self).0.first()?)))
     }
 
     /// The span at `offset` under the queue's own key, for as long as the index has it: also after it has expired or
@@ -495,6 +571,6 @@ impl<S: HasStorage> State<S> {
             let applied = self.applied_state();
             applied.storage().view_of_part(applied.kernel(), topic, queue, part, 1)
         };
-        view.read().0.first().copied()
+        view.read(self).0.first().copied()
     }
 }

@@ -72,7 +72,8 @@ impl Storage {
         };
         let old = self.seal_of(key);
         let mut new = Seal { end: old.end.max(wanted.end), ..old };
-        if kernel.topic_config(topic).is_compacted() {
+        // A pass could remove a tombstone, but not the values before it that are in the bucket.
+        if kernel.topic_config(topic).is_compacted() && self.evicted.live_end(key) == 0 {
             new.clean_end = wanted.clean_end.clamp(old.clean_end, new.end);
             new.tombstones_end = wanted.tombstones_end.clamp(old.tombstones_end, old.clean_end);
         }
@@ -113,10 +114,10 @@ impl Storage {
         self.kept.queue(queue).map_or(0, |kept| kept.end.min(self.seal_of(queue).end))
     }
 
-    /// Forgets what the kept files or expiry have made unnecessary.
+    /// Forgets what the kept files, eviction or expiry have made unnecessary.
     pub(super) fn settle_seal(&mut self, kernel: &mut Kernel, queue: QueueRef) {
-        let min = kernel.range(queue.0, queue.1).unwrap_or_default().min;
-        let (seal, from) = (self.seal_of(queue), self.kept_end(queue).max(min));
+        let min = kernel.range(queue.0, queue.1).unwrap_or_default().min.max(self.evicted.live_end(queue));
+        let (seal, from) = (self.seal_of(queue), self.kept_end(queue).max(min).max(self.evicted.end(queue)));
         let clean_end = self.kept.queue(queue).map_or(0, |kept| kept.passes.clean_end()).max(min);
         let Some(pending) = self.pending_seals.get_mut(&queue).map(Arc::make_mut) else { return };
         pending.from = pending.from.max(from);
@@ -129,6 +130,7 @@ impl Storage {
     }
 
     pub(crate) fn attach_kept(&mut self, kernel: &mut Kernel, kept: Arc<KeptFiles>) {
+        self.evicted.settle(kernel, kept.manifest.returned_below);
         self.kept = kept;
         for queue in Vec::from_iter(self.pending_seals.keys().copied()) {
             self.settle_seal(kernel, queue);
@@ -177,7 +179,7 @@ impl Storage {
             return Ok(());
         }
         self.seals.keys().try_for_each(|&key @ (topic, queue)| {
-            let end = kept.queues.get(&key).map_or(0, |kept| kept.end);
+            let end = kept.queues.get(&key).map_or(0, |kept| kept.end).max(self.evicted.end(key));
             let missing =
                 end.max(kernel.range(topic, queue).unwrap_or_default().min)..needed(key);
             match kernel.topics.get(&topic).filter(|_| !missing.is_empty()) {
@@ -198,6 +200,7 @@ impl Storage {
 
     pub(crate) fn drop_seal(&mut self, kernel: &mut Kernel, queue: QueueRef) {
         if self.seals.remove(&queue).is_some() {
+            self.evicted.drop_below(kernel, queue, u64::MAX);
             self.pending_seals.remove(&queue);
             kernel.dirty.extend([RecordKey::Seal(queue), RecordKey::PendingSeal(queue)]);
         }

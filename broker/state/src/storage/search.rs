@@ -8,14 +8,15 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
 
 use super::HasStorage;
-use super::kept::file::{KeptError, UNREADABLE};
+use super::kept::QueueRef;
+use super::kept::file::{Content, KeptError, POSITION_MAX, UNREADABLE};
 use super::kept::origins::Origins;
 use super::reads::Isolation;
 use crate::index::consume_queue::span::{InBatch, IndexEntry, Span, SpanContent};
 use crate::kernel::key_index::{KeyEntry, SearchKey, hash_in_batch, hash_of_block, hash_of_place, relocated};
 use crate::kernel::references::stretch_of;
 use crate::kernel::state::State;
-use crate::message::address::is_kept;
+use crate::message::address::{is_evicted, is_kept};
 use crate::message::batch_record::BatchRecord;
 use crate::message::record::StoredMessage;
 use crate::message::reference::DeadLetterRecord;
@@ -78,15 +79,34 @@ pub enum RecordAt {
 }
 
 impl<S: HasStorage> State<S> {
+    /// Reads a record of a kept file or an object, or its beginning.
+    pub fn read_kept(&self, record: PhysicalOffset, bytes: u32) -> Result<Bytes, KeptError> {
+        match is_evicted(record) {
+            true => self.object_with(record)?.read(record.get() & POSITION_MAX, bytes as usize),
+            false => self.kept_store().ok_or(KeptError::Replaced)?.read(record, bytes),
+        }
+    }
+
+    /// The span that has the message with this address in a kept file or an object, and its queue.
+    fn kept_span_at(&self, address: PhysicalOffset) -> Result<Option<(QueueRef, Span)>, KeptError> {
+        if is_evicted(address) { self.evicted_span_at(address) } else { self.kept_files().span_at(address) }
+    }
+
     /// Where the messages of a kept record were first stored; `None` for a record of the log.
     pub fn kept_origins(&self, record: PhysicalOffset) -> Result<Option<Arc<Origins>>, KeptError> {
+        if is_evicted(record) {
+            let origins = <dyn Content>::origins(&self.object_with(record)?, record.get() & POSITION_MAX)?;
+            return Ok(origins.map(Arc::new));
+        }
         self.kept_store().filter(|_| is_kept(record)).map(|store| store.origins(record)).transpose()
     }
 
     /// Where this replica has the message whose address a client has learned.
     pub fn current_address(&self, origin: PhysicalOffset) -> PhysicalOffset {
         match self.kept_files().find_origin(origin) {
-            Ok(found) => found.unwrap_or(origin),
+            // No client has learned an address in an object.
+            Ok(None) if is_evicted(origin) => PhysicalOffset(crate::message::address::KEPT),
+            Ok(found) => found.or_else(|| self.find_evicted_origin(origin)).unwrap_or(origin),
             Err(_) if origin >= self.retention_view().released_below => origin,
             Err(_) => UNREADABLE,
         }
@@ -96,7 +116,7 @@ impl<S: HasStorage> State<S> {
     /// first four bytes say, or the record that [`Self::batch_at`] names. `None`: no record begins there, whatever the bytes look like, or it is gone.
     pub fn record_at(&self, physical: PhysicalOffset, record: &Bytes) -> Option<RecordAt> {
         if is_kept(physical) {
-            let ((topic, queue), span) = self.kept_files().span_at(physical).ok()??;
+            let ((topic, queue), span) = self.kept_span_at(physical).ok()??;
             if span.content == SpanContent::Single && DeadLetterRecord::is_one(record) {
                 let reference = DeadLetterRecord::decode_at(physical, record).ok()?;
                 return Some(RecordAt::Reference { topic, reference });
@@ -133,8 +153,11 @@ impl<S: HasStorage> State<S> {
     /// The batch record, or any record of a kept file, whose bytes include the address of a message.
     pub fn batch_at(&self, address: PhysicalOffset) -> Option<FoundRecord> {
         if is_kept(address) {
-            return match self.kept_files().span_at(address) {
+            return match self.kept_span_at(address) {
                 Ok(found) => found.map(|(_, span)| FoundRecord::single(span.physical, span.record_bytes)),
+                Err(_) if is_evicted(address) => {
+                    Some(FoundRecord::single(PhysicalOffset(address.get() | POSITION_MAX), 1))
+                }
                 Err(_) => Some(FoundRecord::single(UNREADABLE, 1)),
             };
         }
@@ -156,18 +179,26 @@ impl<S: HasStorage> State<S> {
         before: PhysicalOffset,
         max: usize,
     ) -> Vec<FoundRecord> {
-        // The record key of a single record is its keys, joined by spaces.
-        let text = std::str::from_utf8(key).unwrap_or_default();
-        let first_keys = text.match_indices(' ').take(KEY_PREFIXES_MAX).map(|(end, _)| &text[..end]);
-        let hashes = first_keys.chain([text]).map(|key| SearchKey::Key(key).hash(topic));
-        let hashes = hashes.chain([hash_in_batch(topic, ledgermq_records::key_hash(key))]);
-        let hashes: Vec<u64> = hashes.map(|hash| if is_relocated { relocated(hash) } else { hash }).collect();
+        let hashes = hashes_of_record_key(topic, key, is_relocated);
         let mut found = self.find_hashes_before(&hashes, is_relocated.then_some(topic), before, max);
         found.dedup_by_key(|entry| entry.physical);
         found.into_iter().map(FoundRecord::of).collect()
     }
 
-    /// Records by id or key, in the order of the log from `from` on, at most `max`.
+    /// The same for the newest evicted sections, in no order.
+    pub fn search_evicted_record_key(&self, topic: TopicId, key: &[u8]) -> Vec<FoundRecord> {
+        let found = self.search_newest_evicted(topic, &hashes_of_record_key(topic, key, true));
+        found.into_iter().map(FoundRecord::of).collect()
+    }
+
+    /// Records by id or key in the newest evicted sections, oldest first.
+    pub fn search_evicted(&self, topic: TopicId, key: SearchKey<'_>) -> Vec<FoundRecord> {
+        let mut found = self.search_newest_evicted(topic, &key.hashes(topic)[2..]);
+        found.sort_unstable_by_key(|entry| entry.physical);
+        found.into_iter().map(FoundRecord::of).collect()
+    }
+
+    /// Local records by id or key, in the order of the log from `from` on, at most `max`.
     pub fn search(
         &self,
         topic: TopicId,
@@ -202,17 +233,24 @@ impl<S: HasStorage> State<S> {
         let first = self.batch_at(from).filter(|_| !is_kept(from)).map_or(from, |batch| batch.physical);
         let logged = self.find_hashes(&hashes, first, max + 1);
         let mut until = logged.get(max).map(|next| next.physical.max(PhysicalOffset(from.get() + 1)));
-        let mut kept =
-            Vec::from_iter(self.kept_files().search(topic, &hashes[2..]).into_iter().filter_map(|entry| {
-                // Whoever reads the record reports damage.
-                let origins = self.kept_origins(entry.physical).ok().flatten();
-                let within = origins
-                    .map_or(entry.physical..PhysicalOffset(u64::MAX), |of| of.bounds(entry.record_bytes));
-                (within.end > from).then_some((within.start, entry))
-            }));
+        // Messages move in this direction, so none is missed at both of its places.
+        let kept = self.kept_files().search(topic, &hashes[2..]);
+        let (evicted, evicted_until) = self.search_evicted_from(topic, &hashes[2..], from);
+        let mut kept = Vec::from_iter(kept.into_iter().chain(evicted).filter_map(|entry| {
+            // Whoever reads the record reports damage.
+            let origins = self.kept_origins(entry.physical).ok().flatten();
+            let unknown = if is_evicted(entry.physical) { from } else { entry.physical };
+            let within =
+                origins.map_or(unknown..PhysicalOffset(u64::MAX), |of| of.bounds(entry.record_bytes));
+            (within.end > from).then_some((within.start, entry))
+        }));
         kept.sort_unstable_by_key(|(origin, entry)| (*origin, entry.physical));
         let later = kept.partition_point(|(origin, _)| *origin <= from);
-        until = until.into_iter().chain(kept.get(later + max).map(|(origin, _)| *origin)).min();
+        until = until
+            .into_iter()
+            .chain(evicted_until)
+            .chain(kept.get(later + max).map(|(origin, _)| *origin))
+            .min();
         let all = kept.into_iter().chain(logged.into_iter().map(|entry| (entry.physical, entry)));
         let wanted =
             all.filter(|(origin, entry)| entry.topic == topic && until.is_none_or(|until| *origin < until));
@@ -347,7 +385,7 @@ impl<S: HasStorage> State<S> {
         physical: PhysicalOffset,
     ) -> Option<(QueueOffset, IndexEntry)> {
         if is_kept(physical) {
-            let (of, span) = self.kept_files().span_at(physical).ok()??;
+            let (of, span) = self.kept_span_at(physical).ok()??;
             return message_in(span, physical).filter(|_| of == (topic, queue.get()));
         }
         let parts = {
@@ -411,6 +449,15 @@ impl<S: HasStorage> State<S> {
             self.spans_within(topic, queue, from..u64::MAX, Isolation::Uncommitted).take(SCAN_SPANS_MAX);
         spans.find_map(|span| self.visible_in(topic, queue, span, physical))
     }
+}
+
+fn hashes_of_record_key(topic: TopicId, key: &[u8], is_relocated: bool) -> Vec<u64> {
+    // The record key of a single record is its keys, joined by spaces.
+    let text = std::str::from_utf8(key).unwrap_or_default();
+    let first_keys = text.match_indices(' ').take(KEY_PREFIXES_MAX).map(|(end, _)| &text[..end]);
+    let hashes = first_keys.chain([text]).map(|key| SearchKey::Key(key).hash(topic));
+    let hashes = hashes.chain([hash_in_batch(topic, ledgermq_records::key_hash(key))]);
+    hashes.map(|hash| if is_relocated { relocated(hash) } else { hash }).collect()
 }
 
 /// Whether all messages of the span have lower addresses.

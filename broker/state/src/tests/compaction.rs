@@ -115,6 +115,21 @@ impl Bed {
         (Self { replica, disk: Some(disk.clone()), ..bed }, disk)
     }
 
+    /// Its topic is not compacted.
+    pub(super) fn plain_with_disk(directory: Option<&Path>) -> Self {
+        let (bed, disk) = (Self::new(None), SimulatedDisk::new(1));
+        Self { replica: Replica::with_disk(directory, bed.replica.log, &disk), disk: Some(disk), ..bed }
+    }
+
+    /// What a consumer may get of the messages that were sent.
+    pub(super) fn stable(&self) -> Vec<(u64, Pair)> {
+        self.sent
+            .iter()
+            .take_while(|sent| !sent.is_open)
+            .map(|sent| (sent.offset, sent.pair.clone()))
+            .collect()
+    }
+
     fn both() -> [Self; 2] {
         [Self::compacted(None), Self::sealed(None).0]
     }

@@ -61,7 +61,7 @@ impl Replica {
     /// The bytes of a record that the replica still has.
     pub(super) fn bytes_of(&self, entry: IndexEntry) -> Bytes {
         if is_kept(entry.physical) {
-            return self.kept().read(entry.physical, entry.record_bytes).expect("a kept record");
+            return self.state.read_kept(entry.physical, entry.record_bytes).expect("a kept record");
         }
         self.log.record(entry)
     }

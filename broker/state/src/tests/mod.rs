@@ -21,6 +21,7 @@ mod directory;
 mod durability;
 mod ends;
 mod equal_ids;
+mod eviction;
 mod feature_levels;
 mod full_disk;
 mod generations;

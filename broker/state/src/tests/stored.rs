@@ -17,7 +17,8 @@ const LATER_RECORDS: &str = concat!(
     include_str!("stored/records-level-4.txt"),
     include_str!("stored/records-message-ends.txt"),
     include_str!("stored/records-rewinds.txt"),
-    include_str!("stored/records-lite-parents.txt")
+    include_str!("stored/records-lite-parents.txt"),
+    include_str!("stored/records-objects.txt")
 );
 
 /// Commands of every kind, one a line: the bytes, and the decoded command. The bytes of a released line never change.

@@ -171,7 +171,7 @@ async fn measure(cluster: &mut Cluster, arguments: &BacklogArgs) -> anyhow::Resu
     Ok(())
 }
 
-fn show(name: &str, Disturbance { during, quiet, failed }: &Disturbance) {
+pub(super) fn show(name: &str, Disturbance { during, quiet, failed }: &Disturbance) {
     line(&format!("{name}.sends_failed"), *failed as f64, "");
     for (kind, latency) in [("quiet", quiet), ("send", during)] {
         line(&format!("{name}.{kind}_p50"), latency.p50_us / 1000.0, "ms");

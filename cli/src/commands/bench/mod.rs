@@ -13,6 +13,7 @@ mod recovery;
 mod rounds;
 mod snapshots;
 mod stream;
+mod tiering;
 mod topics;
 
 use std::path::PathBuf;
@@ -62,6 +63,8 @@ pub enum BenchCommand {
     Stream(stream::StreamArgs),
     /// Start a local cluster with a large backlog, and measure send latency during cold reads and retention.
     Backlog(backlog::BacklogArgs),
+    /// Start a local cluster with tiering, and measure reads of evicted messages beside a plain download.
+    Tiering(tiering::TieringArgs),
     /// Start a local broker with a compacted table, and measure disk space, writes and memory under steady updates.
     Compaction(compaction::CompactionArgs),
     /// Measure the cost of snapshots on one broker, and the memory needed to start from a snapshot.
@@ -216,6 +219,7 @@ pub fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Kinds(arguments) => on_threads(1, kinds::run(arguments)),
         BenchCommand::Stream(arguments) => on_threads(1, stream::run(arguments)),
         BenchCommand::Backlog(arguments) => on_threads(1, backlog::run(arguments)),
+        BenchCommand::Tiering(arguments) => on_threads(1, tiering::run(arguments)),
         BenchCommand::Compaction(arguments) => on_threads(1, compaction::run(arguments)),
         BenchCommand::Snapshots(arguments) => on_threads(1, snapshots::run(arguments)),
         BenchCommand::Recovery(arguments) => on_threads(1, recovery::run(arguments)),

@@ -140,6 +140,26 @@ groups:
           description: "`ledgermq doctor` names the keys: docs/reference/mistakes.md"
           runbook: "docs/operate/runbooks.md#ledgermqsettingsdiffer"
 
+      - alert: LedgerMQEvictedMessagesUnreadable
+        expr: increase(ledgermq_tiering_failed_downloads_total[2m]) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the evicted messages of broker group {{ $labels.group }}"
+          description: "`ledgermq doctor` gives the reason: docs/operate/tiering.md"
+          runbook: "docs/operate/runbooks.md#ledgermqevictedmessagesunreadable"
+
+      - alert: LedgerMQTieringFailing
+        expr: ledgermq_tiering_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot evict or maintain the objects of broker group {{ $labels.group }}"
+          description: "`ledgermq doctor` gives the reason: docs/operate/tiering.md"
+          runbook: "docs/operate/runbooks.md#ledgermqtieringfailing"
+
       - alert: LedgerMQArchiveFailing
         expr: ledgermq_archive_failing == 1
         for: 5m

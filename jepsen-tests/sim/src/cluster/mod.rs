@@ -11,10 +11,12 @@
 //! | `witness` | counts the steps, and checks the cuts |
 //! | `operator` | the operations, and what must hold after each |
 //! | `load` | the clients, and what they must receive |
+//! | [`eviction`] | another scenario: one broker group with a bucket, and a crash after each step of an eviction |
 
 #[cfg(test)]
 mod clock_tests;
 mod clocks;
+pub mod eviction;
 mod load;
 mod node;
 mod operator;
@@ -36,6 +38,7 @@ use ledgermq_common::GroupName;
 use parking_lot::Mutex;
 
 use self::clocks::CommonClock;
+use self::eviction::bucket::Bucket;
 use self::node::Node;
 use self::witness::Witness;
 use crate::network::{HostState, Network};
@@ -80,6 +83,22 @@ struct Cluster {
     network: Network,
     nodes: [Node; NODES],
     witness: Arc<Mutex<Witness>>,
+    /// With one, only the first broker group runs, and evicts to it.
+    bucket: Option<Arc<Mutex<Bucket>>>,
+}
+
+impl Cluster {
+    fn new(seed: u64, crash: Crash, compares_clocks: bool) -> Self {
+        Self {
+            seed,
+            compares_clocks,
+            common_clock: Arc::default(),
+            network: Network::default(),
+            nodes: std::array::from_fn(|index| Node::new(seed, index)),
+            witness: Arc::new(Mutex::new(Witness::new(crash, !compares_clocks))),
+            bucket: None,
+        }
+    }
 }
 
 fn group_name(id: u32) -> GroupName {
@@ -97,14 +116,14 @@ fn simulate(
     compares_clocks: bool,
     client: impl AsyncFnOnce(&Cluster) -> anyhow::Result<()> + 'static,
 ) -> anyhow::Result<Report> {
-    let cluster = Arc::new(Cluster {
-        seed,
-        compares_clocks,
-        common_clock: Arc::default(),
-        network: Network::default(),
-        nodes: std::array::from_fn(|index| Node::new(seed, index)),
-        witness: Arc::new(Mutex::new(Witness::new(crash, !compares_clocks))),
-    });
+    drive(Cluster::new(seed, crash, compares_clocks), client)
+}
+
+fn drive(
+    cluster: Cluster,
+    client: impl AsyncFnOnce(&Cluster) -> anyhow::Result<()> + 'static,
+) -> anyhow::Result<Report> {
+    let (seed, cluster) = (cluster.seed, Arc::new(cluster));
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .tick_duration(Duration::from_millis(TICK_MS))
@@ -127,7 +146,7 @@ fn simulate(
             match witness.violation.take().map_or(stepped, Err) {
                 Ok(true) => return Ok(std::mem::take(&mut witness.report)),
                 Ok(false) => std::mem::take(&mut witness.victims),
-                Err(error) => return Err(anyhow!("seed {seed}, {crash:?}: {error}\n{}", witness.story())),
+                Err(error) => return Err(anyhow!("seed {seed}: {error}{}", witness.story())),
             }
         };
         for index in victims {

@@ -16,7 +16,7 @@ use ledgermq_raft_store::group::{Environment, GroupConfig, Member, Retention, Ti
 use ledgermq_raft_store::io::{Disk as _, SimulatedDisk};
 use ledgermq_raft_store::store::{ReplicaId, StoreConfig, WriterSpawn};
 use ledgermq_raft_store::{ControlLinks, Group, PeerServer};
-use ledgermq_state::{BrokerState, CheckpointMode, StateConfig};
+use ledgermq_state::{BrokerState, CheckpointMode, KeptStore, StateConfig};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use turmoil::net::TcpListener;
 
 use super::clocks::{self, MachineClock};
+use super::eviction::bucket;
 use super::topology::{Phase, SimTopology};
 use super::witness::{TrueClock, Witnessed};
 use super::{Cluster, GROUPS, TICK_MS, group_name};
@@ -108,8 +109,12 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let edge = Edge::new(executor.clone(), topology, connect.clone(), Arc::clone(&clock));
     let controls = ControlLinks::default();
     let lost = *cluster.nodes[index].lost_group.lock();
-    for (id, members) in
-        GROUPS.into_iter().filter(|(id, members)| members.contains(&index) && lost != Some(*id))
+    let tiering = cluster.bucket.as_ref().map(|of| bucket::tiering(of, index));
+    let (groups, simulation) = match tiering {
+        Some(_) => (&GROUPS[..1], Simulation::OneGroup),
+        None => (&GROUPS[..], Simulation::SeveralGroups),
+    };
+    for &(id, members) in groups.iter().filter(|(id, members)| members.contains(&index) && lost != Some(*id))
     {
         let waiters = Arc::new(Waiters::new(Arc::default()));
         let config =
@@ -121,6 +126,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             group: id,
             state: Arc::clone(&state),
             witness: Arc::clone(&cluster.witness),
+            bucket: cluster.bucket.clone(),
         };
         let disk = cluster.nodes[index].disk.clone();
         disk.create_directory(Path::new("/data"))?;
@@ -132,14 +138,19 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             proposers: None,
             seed: (cluster.seed ^ TrueClock.now().get()) << 8 | u64::from(id) << 4 | index as u64,
         };
-        let group = Group::open(group_config(id, members, index), Arc::new(machine), environment).await?;
+        let (mut config, mut settings) = (group_config(id, members, index), settings(index, &Plan::draw(0)));
+        if tiering.is_some() {
+            free_segments_soon(&mut config, &mut settings);
+            state.attach_kept_store(KeptStore::open(Arc::clone(&environment.disk), &config.store.directory)?);
+        }
+        let group = Group::open(config, Arc::new(machine), environment).await?;
         peers.add(&group);
-        let mut settings = settings(index, &Plan::draw(0));
         if let Some(agreement) = &agreement {
             agreement.note_log_time(state.now(), true);
             settings.retention.retention_ms = clocks::RETENTION_S * 1_000;
         }
         let hosted = HostedGroup::new(Parts {
+            tiering: tiering.clone(),
             name: group_name(id),
             records: Arc::new(group.clone()),
             group,
@@ -154,7 +165,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
             stopping: stopping.subscribe(),
         });
         hosted.begin();
-        background::start(Simulation::SeveralGroups, &hosted, edge.clone());
+        background::start(simulation, &hosted, edge.clone());
         executor.add(hosted);
     }
     let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
@@ -163,6 +174,20 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
         PeerServer::transport().add_service(peers.service()).add_service(forward_service(executor.clone()));
     *cluster.nodes[index].life.lock() = Some((Handle::current(), Life { edge, executor, agreement }));
     Ok(server.serve_with_incoming(incoming).await?)
+}
+
+/// So that what is evicted leaves the disks within seconds.
+fn free_segments_soon(config: &mut GroupConfig, settings: &mut Settings) {
+    config.store.segment_bytes = 64 << 10;
+    config.retention = Retention {
+        snapshot_every_bytes: 16 << 10,
+        purge_margin_entries: 8,
+        check_interval_ms: 200,
+        ..Retention::default()
+    };
+    settings.retention.segment_bytes = config.store.segment_bytes;
+    settings.retention.log_bytes_max = 0;
+    settings.entry_limits.carried_bytes = 2 << 10;
 }
 
 pub fn group_config(id: u32, members: [usize; 3], index: usize) -> GroupConfig {

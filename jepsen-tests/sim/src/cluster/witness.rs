@@ -13,6 +13,7 @@ use ledgermq_state::{BrokerState, Command};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::eviction::bucket::Bucket;
 use super::{Crash, NODES, Report, TICK_MS, Victim};
 
 /// Prefixes of the commands that clients and periodic tasks cause.
@@ -78,7 +79,8 @@ impl Witness {
     }
 
     pub fn story(&self) -> String {
-        format!("steps of {:?}:\n{}", self.operation, self.steps[..self.steps.len().min(60)].join("\n"))
+        let (crash, steps) = (self.crash, self.steps[..self.steps.len().min(60)].join("\n"));
+        self.operation.map(|of| format!("\nsteps of {of:?}, with {crash:?}:\n{steps}")).unwrap_or_default()
     }
 
     fn applied(&mut self, node: usize, group: u32, entry: &AppliedEntry, state: &BrokerState) {
@@ -135,6 +137,7 @@ pub struct Witnessed {
     pub group: u32,
     pub state: Arc<BrokerState>,
     pub witness: Arc<Mutex<Witness>>,
+    pub bucket: Option<Arc<Mutex<Bucket>>>,
 }
 
 impl StateMachine for Witnessed {
@@ -142,6 +145,7 @@ impl StateMachine for Witnessed {
         for entry in entries {
             self.state.apply(std::slice::from_ref(entry), answers)?;
             self.witness.lock().applied(self.node, self.group, entry, &self.state);
+            self.bucket.iter().for_each(|bucket| bucket.lock().applied(self.node, entry, &self.state));
         }
         Ok(())
     }
@@ -164,6 +168,10 @@ impl StateMachine for Witnessed {
 
     fn restore(&self, applied: EntryId, snapshot: SnapshotReader) -> io::Result<()> {
         self.state.restore(applied, snapshot)
+    }
+
+    fn copy_prefix(&self, snapshot: SnapshotReader) -> io::Result<Option<(SnapshotReader, u64)>> {
+        self.state.copy_prefix(snapshot)
     }
 
     fn feature_level(&self) -> FeatureLevel {

@@ -66,6 +66,9 @@ pub const ROWS: &[(&str, Mistake, &str)] = &[
     ("archive.url", Omitted, "archive.url"),
     ("archive.url", Is("'DIR/another-archive'"), "archive.url"),
     ("archive.retention_s", Omitted, "archive.retention_s"),
+    ("tiering.url", Is("'DIR/evicted'"), "tiering.url"),
+    ("tiering.local_window", Is("'1s'"), "tiering.local_window"),
+    ("tiering.delete_after_s", Is("1"), "tiering.delete_after_s"),
 ];
 
 /// The reason, and the keys.
@@ -83,11 +86,15 @@ pub const NO_ROW: &[(&str, &str)] = &[
          storage.checkpoint_interval_bytes storage.direct_io storage.disk_free_min_bytes storage.log_room_min_bytes \
          storage.purge_margin_entries storage.scrub_interval_s storage.segment_reuse_s storage.tail_cache_bytes \
          storage.snapshot_interval_bytes archive.bytes_per_s archive.check_interval_s archive.interval_ms \
-         failover.drain_ms mqtt.connections_max",
+         failover.drain_ms mqtt.connections_max tiering.cache_bytes tiering.check_interval_ms",
     ),
     (
         "the uploads of this node fail and the log is kept; `operations/deployment/archive.py` tests that with a bucket",
         "archive.ca archive.credentials archive.endpoint archive.region",
+    ),
+    (
+        "this node evicts nothing and fails reads of evicted messages, as when the bucket is down",
+        "tiering.ca tiering.credentials tiering.endpoint tiering.region",
     ),
     (
         "it deletes nothing, and is compared like `cluster.cut_interval_ms`",
@@ -95,7 +102,7 @@ pub const NO_ROW: &[(&str, &str)] = &[
          consumer_groups.auto_create consumer_groups.auto_create_max transactions.check_interval_ms \
          transactions.checks_max transactions.connected_timeout_ms transactions.timeout_ms raft.heartbeat_ms \
          raft.election_timeout_min_ms raft.election_timeout_max_ms mqtt.anonymous_user mqtt.keep_alive_max_s \
-         mqtt.packet_max_bytes mqtt.sessions_memory_bytes web.token_lifetime_s",
+         mqtt.packet_max_bytes mqtt.sessions_memory_bytes web.token_lifetime_s tiering.partial_backups",
     ),
     (
         "it decides how clients reach this node, and nothing that is stored",

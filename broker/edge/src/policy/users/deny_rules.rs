@@ -156,6 +156,7 @@ fn filter_result(
         | Answered::Explanation(_)
         | Answered::TransactionResolved(_)
         | Answered::LiteTopicSet(_)
+        | Answered::Tiering(_)
         | Answered::LiteInspection(_)
         | Answered::Growth(_)
         | Answered::Catalog(_)

@@ -170,6 +170,7 @@ fn of_operation(operation: &GroupOperation) -> Option<Intent<'_>> {
         | Operation::ShowConsumerGroup(_)
         | Operation::ListConsumerGroups(_)
         | Operation::ShowRetention(_)
+        | Operation::ShowTiering(_)
         | Operation::ShowLiteTopics(_)
         | Operation::DescribeGrowth(_)
         | Operation::ShowProgress(_)

@@ -96,7 +96,9 @@ impl super::Poll<'_> {
             skipped_min,
             memory: Arc::clone(&others.memory),
         };
-        match (self.delivery.kernel.state.plan_ordered_receive(&request, &mut order_of), unreadable) {
+        let plan = self.delivery.kernel.state.plan_ordered_receive(&request, &mut order_of);
+        self.note_misses();
+        match (plan, unreadable) {
             (None, Some(error)) => Err(error),
             (plan, _) => Ok(plan),
         }

@@ -155,8 +155,10 @@ pub(crate) fn queue_lags(kernel: &Kernel, topic: TopicId, committed: &[Committed
 /// ever, and an autoscaler would never stop the last consumer.
 fn has_only_markers(kernel: &Kernel, topic: TopicId, queue: QueueId, offsets: Range<u64>) -> bool {
     let count = offsets.end - offsets.start;
+    let is_local = offsets.start >= kernel.state.evicted_end(topic, queue);
     let spans = kernel.state.spans_within(topic, queue, offsets, Isolation::Uncommitted);
     (1..=TRAILING_MARKERS_MAX).contains(&count)
+        && is_local
         && spans.take_while(|span| matches!(span.content, SpanContent::Marker(_))).count() as u64 == count
 }
 

@@ -57,6 +57,8 @@ routes! {
     GET "/v1/topics/{topic}/retention" show_retention;
     PUT "/v1/topics/{topic}/retention" set_topic_retention;
     GET "/v1/retention" show_retention as show_log_retention: "Shows how much of each log is retained, and why.";
+    GET "/v1/topics/{topic}/tiering" show_tiering;
+    GET "/v1/tiering" show_tiering as show_group_tiering: "Shows how much of each broker group is local, and how much is in the bucket.";
     GET "/v1/topics/{topic}/lite-topics" show_lite_topics;
     PUT "/v1/topics/{topic}/lite-topics" set_lite_topic;
 

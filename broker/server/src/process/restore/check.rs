@@ -7,11 +7,11 @@ use ledgermq_backup::GroupBackup;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_proto::admin::BackupBase;
 use ledgermq_proto::admin::backup_entries::{Entry, Kind};
-use ledgermq_state::Command;
+use ledgermq_state::{BrokerState, Command};
 use prost::Message as _;
 
-use super::RestoreError;
 use super::target::{Cursor, Limit};
+use super::{Evicted, RestoreError};
 
 /// Longer than any `ReleaseLog`, `RewindTime` or `RaiseFeatureLevel` command; spares decoding the messages.
 const SHORT_BYTES_MAX: usize = 64;
@@ -28,25 +28,41 @@ pub struct Gap {
     pub log_start: PhysicalOffset,
 }
 
-/// Reads every byte, and fails if a file is damaged or retained messages are missing.
-pub fn check(saved: &GroupBackup) -> Result<(), RestoreError> {
+/// Reads every byte, and fails if a file is damaged or retained messages are missing. Returns what is elsewhere.
+pub fn check(saved: &GroupBackup) -> Result<Evicted, RestoreError> {
     saved.verify_later_snapshots()?;
-    find_gap(saved, &Limit::default())?.map_or(Ok(()), |gap| Err(gap.into()))
+    let mut evicted = Evicted::default();
+    let gap = read(saved, &Limit::default(), Some(&mut evicted))?;
+    gap.map_or(Ok(evicted), |gap| Err(gap.into()))
 }
 
 /// Reads and verifies all that a restore up to `limit` would read.
 pub(super) fn find_gap(saved: &GroupBackup, limit: &Limit) -> Result<Option<Gap>, RestoreError> {
+    read(saved, limit, None)
+}
+
+fn read(
+    saved: &GroupBackup,
+    limit: &Limit,
+    mut evicted: Option<&mut Evicted>,
+) -> Result<Option<Gap>, RestoreError> {
     let mut starts_at = PhysicalOffset(0);
     if let Some(mut file) = saved.snapshot_file() {
         starts_at =
             PhysicalOffset(BackupBase::decode(file.next_chunk()?.unwrap_or_default())?.next_physical_offset);
-        while file.next_chunk()?.is_some() {}
+        match &mut evicted {
+            Some(evicted) => evicted.objects = BrokerState::objects_of_snapshot(Box::new(file))?,
+            None => while file.next_chunk()?.is_some() {},
+        }
     }
     let (mut released, mut cursor) = (PhysicalOffset(0), Cursor::new(saved, limit));
     'log: for chunk in saved.entries() {
         for entry in chunk? {
             if !cursor.advance(&entry) {
                 break 'log;
+            }
+            if let Some(evicted) = &mut evicted {
+                evicted.follow(&entry)?;
             }
             if let Some(Command::ReleaseLog(release)) = short_command(&entry) {
                 released = released.max(release.below);

@@ -47,6 +47,8 @@ use crate::storage::reads::QueueRead;
 pub const PLAN_SCAN_ENTRIES_MAX: u64 = 4_096;
 /// The usual [`ReceiveRequest::skipped_min`].
 pub const PLAN_SKIPPED_ENTRIES_MIN: u64 = 1_024;
+/// The queues with evicted messages that one plan looks past.
+const EVICTED_QUEUES_MAX: usize = 64;
 /// Fewer unwanted messages are passed at this age, or at half their retention.
 const UNWANTED_AGE_MS_MAX: u64 = 60_000;
 
@@ -399,6 +401,7 @@ impl<S: HasDelivery> State<S> {
             let mut lane = lane.lock();
             let mut candidates = self.candidates(request, &lane)?;
             let mut holes_left = std::mem::take(&mut candidates.holes_left);
+            let mut waiting = None;
             for candidate in candidates.in_turn() {
                 match candidate {
                     Candidate::Ended(queue, offset, attempt) => {
@@ -414,13 +417,19 @@ impl<S: HasDelivery> State<S> {
                             );
                             continue;
                         };
-                        if !request.filter.may_match_entry(&entry) {
+                        if !request.filter.may_match_entry(&entry)
+                            || !self.is_ready(entry.physical, entry.record_bytes)
+                        {
                             continue;
                         }
                         plan.push(None, PlannedMessage { queue: queue_id, offset: at, entry, attempt });
                         plan.reservation.reserved.ended.push((queue, offset));
                     }
                     Candidate::Unseen(queue, from, to) => {
+                        // Later messages of the queue do not overtake those that are being downloaded.
+                        if waiting.is_some_and(|of| of == queue) {
+                            continue;
+                        }
                         let left = messages_max.saturating_sub(plan.messages.len());
                         let examine =
                             examined_at_most(&request.filter, left).min(PLAN_SCAN_ENTRIES_MAX - scanned);
@@ -429,7 +438,13 @@ impl<S: HasDelivery> State<S> {
                         }
                         let known = request.memory.unwanted_until(queue, from).min(to);
                         let (at, to) = (QueueOffset(known), QueueOffset(to));
-                        let read = self.read_queue(request.topic, QueueId(queue), at, to, examine as u32);
+                        let wanted = (|entry: &IndexEntry| request.filter.may_match_entry(entry), left);
+                        let read =
+                            self.read_ready((request.topic, QueueId(queue)), at..to, examine as u32, wanted);
+                        let is_short = read.messages.len() < left && read.next < to;
+                        if is_short && read.next.get() < self.evicted_end(request.topic, QueueId(queue)) {
+                            waiting = Some(queue);
+                        }
                         scanned += read.messages.len() as u64;
                         let mut unlimited = usize::MAX;
                         let holes_left = holes_left.get_mut(&queue).unwrap_or(&mut unlimited);
@@ -523,7 +538,7 @@ impl<S: HasDelivery> State<S> {
             QueueChoice::All => (S::reservations(&self.local).next_first_queue(queues), queues),
             QueueChoice::One(queue) => (queue.get(), 1),
         };
-        let mut found = 0;
+        let (mut found, mut evicted_queues) = (0, 0);
         let mut holes_left = BTreeMap::new();
         let enough = examined_at_most(&request.filter, request.messages_max as usize);
         let by_priority = candidates.by_priority;
@@ -536,6 +551,9 @@ impl<S: HasDelivery> State<S> {
             if found >= enough || !is_chosen(queue) {
                 break;
             }
+            let (evicted_end, found_before) =
+                (applied.storage().evicted().end((request.topic, queue)), found);
+            let first_new = candidates.unseen.len();
             let Some(&range) = topic.queues.get(queue as usize) else { break };
             let range =
                 QueueRange { max: applied.batches().stable_end(request.topic, queue, range), ..range };
@@ -563,6 +581,11 @@ impl<S: HasDelivery> State<S> {
             match progress {
                 Some(progress) => progress.unseen(range.max).for_each(|(from, to)| add(from, to)),
                 None => add(range.min, range.max),
+            }
+            // Evicted messages may be unavailable, and must not keep the other queues out of the plan.
+            if candidates.unseen.get(first_new).is_some_and(|&(_, from, _)| from < evicted_end) {
+                evicted_queues += 1;
+                found = if evicted_queues < EVICTED_QUEUES_MAX { found_before } else { found };
             }
         }
         candidates.holes_left = holes_left;

@@ -422,6 +422,7 @@ impl<'a, S: HasDelivery> Search<'a, S> {
         self.request.memory.count_examined(1);
         let order = match self.is_unwanted(offset, &entry) {
             true => None,
+            false if !self.state.is_ready(entry.physical, entry.record_bytes) => return None,
             false => Some(order_of(self.queue, QueueOffset(offset), entry)?),
         };
         self.window.add(offset, order, again);
@@ -471,6 +472,9 @@ impl<'a, S: HasDelivery> Search<'a, S> {
             true => self.state.locate_delivery(self.request.consumer_group, topic, queue, at),
             false => self.state.locate(topic, queue, at),
         };
+        if entry.is_some_and(|entry| !self.state.is_ready(entry.physical, entry.record_bytes)) {
+            return None;
+        }
         if entry.is_none() {
             let finish = || LeasePart { finish: vec![at], ..empty_part(queue, 0, 0) };
             let gap = if again { finish() } else { empty_part(queue, offset, offset + 1) };

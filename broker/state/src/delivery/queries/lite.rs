@@ -156,7 +156,9 @@ impl<S: HasDelivery> State<S> {
                     QueueOffset(offset),
                 );
                 // What lies behind one that cannot be found must not overtake it.
-                let Some(entry) = found else { continue 'queues };
+                let Some(entry) = found.filter(|of| self.is_ready(of.physical, of.record_bytes)) else {
+                    continue 'queues;
+                };
                 // The entry of a dead letter does not have the size of its message.
                 let is_letter = again && self.is_deleted(request.topic, QueueId(queue), QueueOffset(offset));
                 bytes += if is_letter { request.bytes_max / 2 } else { u64::from(entry.record_bytes) };

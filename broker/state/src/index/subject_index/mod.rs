@@ -233,7 +233,14 @@ impl SubjectIndex {
 
     /// Deletes the runs whose messages are all below the start of the queue. Blocks.
     pub fn release(&self, below: u64) -> io::Result<()> {
-        let expired = Vec::from_iter(self.parts.write().runs.extract_if(.., |run| run.name.end <= below));
+        let mut parts = self.parts.write();
+        let expired = Vec::from_iter(parts.runs.extract_if(.., |run| run.name.end <= below));
+        // Evicted messages can still be read, so neither the index nor a later run may claim to cover them.
+        if below > parts.covered.end {
+            (parts.tail, parts.tail_offsets) = (BTreeSet::new(), below..below);
+        }
+        parts.covered = parts.covered.start.max(below)..parts.covered.end.max(below);
+        drop(parts);
         self.delete_runs(&expired)
     }
 

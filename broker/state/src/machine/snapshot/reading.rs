@@ -21,6 +21,7 @@ use crate::machine::applied::Applied;
 use crate::machine::arriving::Arriving;
 use crate::machine::records::RecordValue;
 use crate::machine::shared_files::SharedFiles;
+use crate::storage::evicted::needed::NeededObjects;
 use crate::storage::kept::copy;
 use crate::timers::queue::TimerEntry;
 
@@ -135,6 +136,28 @@ impl BrokerState {
                 (END, _) => return Ok(FeatureLevel::FIRST),
                 // In the copy for a peer or a backup, the index and the ids precede the records.
                 _ => {}
+            }
+        }
+    }
+
+    /// Reads a whole snapshot for the objects that have its evicted messages.
+    pub fn objects_of_snapshot(from: ledgermq_raft_store::SnapshotReader) -> io::Result<NeededObjects> {
+        let (returned_below, mut from) = copy::returned_below(from)?;
+        let (mut magic, mut objects) = ([0; MAGIC_WHOLE.len()], NeededObjects::default());
+        from.read_exact(&mut magic)?;
+        names_files(&magic)?;
+        loop {
+            let (kind, content) = read_section(&mut from)?;
+            if kind == END {
+                return io::copy(&mut from, &mut io::sink()).map(|_| objects);
+            }
+            let mut reader = FieldReader::new(&content);
+            while kind == RECORDS && reader.remaining() > 0 {
+                match read_record(&mut reader)?.1 {
+                    RecordValue::ObjectNumbering(numbering) => objects.note_numbering(&numbering),
+                    RecordValue::EvictedObject(object) => objects.note_object(&object, returned_below),
+                    _ => {}
+                }
             }
         }
     }

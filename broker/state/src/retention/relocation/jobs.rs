@@ -69,9 +69,11 @@ impl<S: HasRetention> State<S> {
         self.applied_state().storage().pending_seals().len()
     }
 
-    /// The minimum of a queue; the greatest offset if its topic is deleted.
+    /// The first offset of a queue that this replica has to keep; the greatest one if its topic is deleted.
     fn minimum(&self, (topic, queue): QueueRef) -> u64 {
-        self.applied_state().kernel().range(topic, queue).map_or(u64::MAX, |range| range.min)
+        let applied = self.applied_state();
+        let evicted_end = applied.storage().evicted().live_end((topic, queue));
+        applied.kernel().range(topic, queue).map_or(u64::MAX, |range| range.min.max(evicted_end))
     }
 
     /// Returns whether there were any.
@@ -96,6 +98,8 @@ impl<S: HasRetention> State<S> {
         for queue in queues {
             match (self.seal_job(queue, now), manifest.queues.get(&queue)) {
                 (Some(job), _) => jobs.push_back(job),
+                // Neighbouring sections may have a gap that is still in the bucket.
+                (None, Some(_)) if self.applied_state().storage().evicted().is_returning(queue) => {}
                 (None, Some(kept)) => merges.extend(merge_jobs(queue, &kept.sections, &wasteful, file_bytes)),
                 (None, None) => {}
             }
@@ -112,7 +116,8 @@ impl<S: HasRetention> State<S> {
         let tombstones_end = seal.tombstones_end.min(kept.passes.tombstones_end(now, tombstone_retention_ms));
         let clean_end = kept.passes.clean_end().max(min);
         let has_due_tombstone = kept.first_tombstone.is_some_and(|first| first.max(min) < tombstones_end);
-        if clean_end < seal.clean_end || has_due_tombstone {
+        if (clean_end < seal.clean_end || (has_due_tombstone && !status.has_evicted)) && !status.is_returning
+        {
             let pass = Pass {
                 latest: LatestOffsets::new(clean_end..seal.clean_end),
                 tombstones_end,

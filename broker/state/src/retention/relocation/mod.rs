@@ -9,9 +9,11 @@
 //! | [`sizes`] | on the leader: the bytes of a range of offsets |
 //! | this one, [`filter`] | reading a queue in chunks, whole or compacted |
 //! | [`jobs`], [`sealer`] | on every replica: the chunks become kept files |
+//! | [`eviction`] | on the leader: the chunks become objects in a bucket |
 //! | [`relocator`] | at feature level 3, on the leader: the chunks become log entries |
 
 pub(crate) mod evacuation;
+pub(crate) mod eviction;
 mod filter;
 mod jobs;
 mod pins;
@@ -102,9 +104,11 @@ impl<S: HasRetention> Clone for Step<'_, S> {
 impl<S: HasRetention> Copy for Step<'_, S> {}
 
 impl<S: HasRetention> Step<'_, S> {
-    /// The first spans within `offsets`, and the offset up to which they are all. It never ends inside a record.
+    /// The first spans within `offsets`, and the offset up to which they are all. It never ends inside a record,
+    /// and skips evicted offsets like expired ones.
     fn spans(self, offsets: Range<u64>, isolation: Isolation) -> Result<(Vec<Span>, u64), RelocationError> {
-        let (mut spans, mut at) = (Vec::new(), offsets.start);
+        let evicted_end = self.state.evicted_end(self.topic, self.queue);
+        let (mut spans, mut at) = (Vec::new(), offsets.start.max(evicted_end.min(offsets.end)));
         while at < offsets.end && spans.len() < STEP_SPANS {
             let (more, next) = self.state.spans(self.topic, self.queue, at..offsets.end, 1_024, isolation);
             let has_expired = || {

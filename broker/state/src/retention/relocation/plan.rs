@@ -80,7 +80,10 @@ pub(super) enum Due {
 pub(super) struct QueueStatus {
     pub(super) topic: TopicId,
     pub(super) queue: QueueId,
+    /// They start after the evicted offsets.
     pub(super) bounds: QueueBounds,
+    pub(super) has_evicted: bool,
+    pub(super) is_returning: bool,
     pub(super) relocation: Relocation,
     pub(super) seal: Seal,
     pub(super) kept: Arc<KeptQueue>,
@@ -184,7 +187,7 @@ impl<S: HasRetention> State<S> {
 
     fn due_seal(&self, status: &QueueStatus, planning: Planning) -> Option<Seal> {
         let QueueStatus { bounds, relocation, seal, kept, .. } = status;
-        if !status.config.is_compacted() || status.is_sealing() {
+        if !status.config.is_compacted() || status.is_sealing() || status.has_evicted {
             return None;
         }
         let start = seal.clean_end.max(bounds.start);
@@ -344,10 +347,14 @@ impl<S: HasRetention> State<S> {
             applied.storage().seal_of((topic, queue.get())),
             applied.storage().kept_files().queue((topic, queue.get())),
         );
+        let evicted = applied.storage().evicted();
+        let evicted_end = evicted.end((topic, queue.get()));
         Some(QueueStatus {
             topic,
             queue,
-            bounds,
+            bounds: QueueBounds { start: bounds.start.max(evicted_end), ..bounds },
+            has_evicted: evicted_end > 0,
+            is_returning: evicted.is_returning((topic, queue.get())),
             relocation,
             seal,
             kept: kept.cloned().unwrap_or_default(),

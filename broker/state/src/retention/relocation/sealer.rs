@@ -127,7 +127,7 @@ impl Sealer {
                 log(at, bytes)
             }
         };
-        let start = || state.queue_bounds(topic, queue).map(|bounds| bounds.start);
+        let start = || state.queue_status(topic, queue).map(|status| status.bounds.start);
         let (before, step) = (start(), Step { state, topic, queue, limits: self.limits.step, log: &read });
         match self.draft.advance(job, step, now) {
             Ok(false) => {}
@@ -144,7 +144,7 @@ impl Sealer {
                 if let Some((_, section)) = self.draft.section.take() {
                     section.discard(&mut self.draft.content);
                 }
-                // Otherwise the messages have expired meanwhile.
+                // Otherwise the messages have expired or were evicted meanwhile.
                 if before.is_some() && before == start() {
                     return Err(SealError::Queue { topic, queue, error });
                 }

@@ -57,15 +57,28 @@ impl KeptStore {
 pub fn sections_of_copy(mut from: SnapshotReader) -> io::Result<(Vec<u64>, SnapshotReader)> {
     let (mut head, mut sections) = (read_array(&mut from)?.to_vec(), Vec::new());
     if head == MAGIC {
-        let (length, mut encoded) = (read_array(&mut from)?, Vec::new());
-        from.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut encoded)?;
-        head.extend(length.iter().chain(&encoded));
-        let manifest =
-            Manifest::decode(&encoded.into()).ok_or_else(|| io::Error::other("damaged manifest"))?;
+        let manifest = read_manifest(&mut from, &mut head)?;
         let stored = |bytes: &u64| pieces(*bytes).last().map_or(0, |pages| pages.end) * PAGE_BYTES as u64;
         sections = [head.len() as u64].into_iter().chain(manifest.files.values().map(stored)).collect();
     }
     Ok((sections, Box::new(Cursor::new(head).chain(from))))
+}
+
+/// The number below which the kept files of a copy have the returning objects, and the rest of the copy.
+pub(crate) fn returned_below(mut from: SnapshotReader) -> io::Result<(u64, SnapshotReader)> {
+    let (mut head, mut returned_below) = (read_array(&mut from)?.to_vec(), 0);
+    if head == MAGIC {
+        returned_below = read_manifest(&mut from, &mut head)?.returned_below;
+    }
+    Ok((returned_below, receive(Box::new(Cursor::new(head).chain(from)), LogIndex(0), None)?.1))
+}
+
+/// Appends the bytes that it reads to `head`.
+fn read_manifest(from: &mut SnapshotReader, head: &mut Vec<u8>) -> io::Result<Manifest> {
+    let (length, mut encoded) = (read_array(from)?, Vec::new());
+    from.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut encoded)?;
+    head.extend(length.iter().chain(&encoded));
+    Manifest::decode(&encoded.into()).ok_or_else(|| io::Error::other("damaged manifest"))
 }
 
 struct Pages<I> {

@@ -20,15 +20,15 @@ use super::origins::Header;
 use crate::log_target::LOG_TARGET;
 use crate::message::address::KEPT;
 
-pub(super) const PAGE_BYTES: usize = 4_096;
-const CONTENT_BYTES: usize = PAGE_BYTES - 4;
+pub(crate) const PAGE_BYTES: usize = 4_096;
+pub(crate) const CONTENT_BYTES: usize = PAGE_BYTES - 4;
 /// Pages that are written, copied or scrubbed at a time.
 const PIECE_PAGES: usize = 256;
-const POSITION_BITS: u32 = 26;
+pub(crate) const POSITION_BITS: u32 = 26;
 /// Ids that differ by this have different addresses.
 pub(super) const ID_STEP: u64 = 1 << (POSITION_BITS + 2);
 /// No record ends beyond this position.
-pub(super) const POSITION_MAX: u64 = (1 << POSITION_BITS) - 1;
+pub(crate) const POSITION_MAX: u64 = (1 << POSITION_BITS) - 1;
 /// Stands for the records that a damaged page would have named. Reading it fails with that damage, so no reader takes
 /// them for removed.
 pub(crate) const UNREADABLE: PhysicalOffset = PhysicalOffset(KEPT | POSITION_MAX);
@@ -43,6 +43,56 @@ pub enum KeptError {
     Damaged { path: PathBuf, reason: String },
     #[error("compaction has moved the message to another file; retry")]
     Replaced,
+    #[error("the message is in object {object} of the bucket, and is not downloaded yet; retry")]
+    Unavailable { object: String },
+}
+
+/// The content of a kept file, or of an object in the bucket.
+pub(crate) trait Content: std::fmt::Debug + Sync {
+    /// Returns verified bytes.
+    fn read(&self, at: u64, len: usize) -> Result<Bytes, KeptError>;
+
+    fn bytes(&self) -> u64;
+
+    fn address(&self, position: u64) -> PhysicalOffset;
+
+    /// Stands for the records that a failed read would have named.
+    fn unreadable(&self) -> PhysicalOffset;
+
+    fn damaged(&self, reason: String) -> KeptError;
+
+    /// `None` for a file without origins.
+    fn header(&self) -> Result<Option<Header>, KeptError>;
+}
+
+impl Content for KeptFile {
+    fn read(&self, at: u64, len: usize) -> Result<Bytes, KeptError> {
+        Self::read(self, at, len)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn address(&self, position: u64) -> PhysicalOffset {
+        address_of(self.id, position)
+    }
+
+    fn unreadable(&self) -> PhysicalOffset {
+        UNREADABLE
+    }
+
+    fn damaged(&self, reason: String) -> KeptError {
+        Self::damaged(self, reason)
+    }
+
+    fn header(&self) -> Result<Option<Header>, KeptError> {
+        if let Some(header) = self.header.get() {
+            return Ok(*header);
+        }
+        let header = Header::at_start_of(self)?;
+        Ok(*self.header.get_or_init(|| header))
+    }
 }
 
 impl From<KeptError> for io::Error {
@@ -138,7 +188,7 @@ pub(super) fn pieces(bytes: u64) -> impl Iterator<Item = Range<u64>> {
     (0..pages).step_by(PIECE_PAGES).map(move |first| first..pages.min(first + PIECE_PAGES as u64))
 }
 
-pub(super) fn encode_pages(id: u64, content: &[u8], pages: Range<u64>) -> Vec<u8> {
+pub(crate) fn encode_pages(id: u64, content: &[u8], pages: Range<u64>) -> Vec<u8> {
     let mut out = Vec::with_capacity((pages.end - pages.start) as usize * PAGE_BYTES);
     for (chunk, number) in content[pages.start as usize * CONTENT_BYTES..].chunks(CONTENT_BYTES).zip(pages) {
         let start = out.len();
@@ -149,7 +199,7 @@ pub(super) fn encode_pages(id: u64, content: &[u8], pages: Range<u64>) -> Vec<u8
     out
 }
 
-pub(super) fn check_pages(id: u64, first: u64, pages: &[u8]) -> Result<(), String> {
+pub(crate) fn check_pages(id: u64, first: u64, pages: &[u8]) -> Result<(), String> {
     let is_wrong = |(number, page): &(u64, &[u8])| {
         checksum(id, *number, &page[..CONTENT_BYTES]) != page[CONTENT_BYTES..]
     };

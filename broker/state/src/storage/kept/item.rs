@@ -48,6 +48,15 @@ impl KeptItem {
         }
     }
 
+    /// Includes the origins of its messages; `None` for a marker.
+    pub(crate) fn origin_bounds(&self) -> Option<std::ops::Range<PhysicalOffset>> {
+        let record_bytes = match &self.content {
+            ItemContent::Record(record) => record.record_bytes(),
+            ItemContent::Reference { reference, .. } => reference.encoded_bytes(),
+        };
+        (record_bytes > 0).then(|| self.origins.bounds(record_bytes as u32))
+    }
+
     /// Those of the key index. References are searched by reading their queue, as in the log.
     pub(super) fn hashes(&self, topic: TopicId) -> Vec<u64> {
         match &self.content {

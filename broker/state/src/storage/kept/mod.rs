@@ -28,10 +28,10 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use ledgermq_common::{LogIndex, PhysicalOffset, QueueId};
 
-use self::file::{KeptError, KeptFile, POSITION_MAX, address_of};
+use self::file::{KeptError, KeptFile, address_of};
 use self::section::{OpenSection, Section};
 use super::relocations::Passes;
-use crate::encoding::encoded::{Encoded, encoded_fields};
+use crate::encoding::encoded::{Encoded, encoded_fields, extended_fields};
 use crate::encoding::wire::FieldReader;
 use crate::index::consume_queue::span::Span;
 use crate::kernel::key_index::KeyEntry;
@@ -48,6 +48,8 @@ pub(crate) struct Manifest {
     pub(crate) applied: u64,
     /// The last snapshot whose copy of the files replaced those of this replica.
     installed: u64,
+    /// The files have what was needed of the [returning objects](crate::storage::evicted::returning) below this number.
+    pub(crate) returned_below: u64,
     /// The length of the content of each file, by its id.
     pub(crate) files: BTreeMap<u64, u64>,
     pub(crate) queues: BTreeMap<QueueRef, Arc<KeptQueue>>,
@@ -65,7 +67,7 @@ pub(crate) struct KeptQueue {
     pub(crate) sections: Vec<Section>,
 }
 
-encoded_fields!(Manifest { applied, installed, files, queues });
+extended_fields!(Manifest { applied; installed + { returned_below }; files, queues });
 encoded_fields!(KeptQueue { end, passes, first_tombstone, sections });
 
 impl Manifest {
@@ -132,6 +134,11 @@ impl KeptFiles {
         LogIndex(self.manifest.applied)
     }
 
+    /// Whether they have what is needed of a returning object.
+    pub fn has_returned(&self, number: u64) -> bool {
+        number < self.manifest.returned_below
+    }
+
     pub fn disk_bytes(&self) -> u64 {
         self.files().map(|file| file.disk_bytes()).sum()
     }
@@ -150,7 +157,7 @@ impl KeptFiles {
     }
 
     pub(crate) fn open<'a>(&'a self, section: &'a Section) -> OpenSection<'a> {
-        OpenSection { section, file: &self.files[&address_of(section.file, 0)] }
+        OpenSection { section, file: &*self.files[&address_of(section.file, 0)] }
     }
 
     /// The sections of a queue that have offsets within the range.
@@ -174,14 +181,8 @@ impl KeptFiles {
     ) -> (Vec<Span>, u64) {
         let mut spans = Vec::new();
         for open in self.sections(topic, queue, offsets.clone()) {
-            for span in open.spans(offsets.clone(), max) {
-                let is_last = span.is_err() || spans.len() + 1 >= max;
-                let span =
-                    span.unwrap_or_else(|_| open.unreadable(spans.last().map_or(offsets.start, Span::end)));
-                spans.extend(span.clip(offsets.start, offsets.end));
-                if is_last {
-                    return (spans, span.end().min(offsets.end));
-                }
+            if let Some(next) = open.read_spans(offsets.clone(), max, &mut spans) {
+                return (spans, next);
             }
         }
         (spans, offsets.end)
@@ -196,17 +197,9 @@ impl KeptFiles {
 
     /// The address of the message that was first stored at `origin`. Damage is an error only if no other file has it.
     pub(crate) fn find_origin(&self, origin: PhysicalOffset) -> Result<Option<PhysicalOffset>, KeptError> {
-        let in_file = |file: &KeptFile| {
-            let Some(position) = file.position_for(origin)? else { return Ok(None) };
-            let address = address_of(file.id, position);
-            let Some((_, span)) = self.span_at(address)? else { return Ok(None) };
-            let in_record = (address.get() - span.physical.get()) as u32;
-            let origins = file.origins(span.physical.get() & POSITION_MAX)?;
-            Ok(origins.filter(|origins| origins.of(in_record) == origin).map(|_| address))
-        };
         let mut not_found = Ok(None);
         for file in self.files() {
-            match in_file(file) {
+            match origins::find_origin(&**file, origin, |at| Ok(self.span_at(at)?.map(|(_, span)| span))) {
                 Ok(None) => {}
                 Ok(found) => return Ok(found),
                 Err(error) => not_found = Err(error),
@@ -220,12 +213,7 @@ impl KeptFiles {
         let queues = self.manifest.queues.range((topic, 0)..=(topic, u32::MAX));
         let mut found = Vec::new();
         for open in queues.flat_map(|(_, kept)| &kept.sections).map(|section| self.open(section)) {
-            for &hash in hashes {
-                let spans = open.search(hash).unwrap_or_else(|_| vec![open.unreadable(0)]);
-                let entry =
-                    |Span { physical, record_bytes, .. }| KeyEntry { hash, physical, topic, record_bytes };
-                found.extend(spans.into_iter().map(entry));
-            }
+            open.search_all(topic, hashes, &mut found);
         }
         found
     }

@@ -17,7 +17,9 @@ use bytes::{BufMut as _, BytesMut};
 use ledgermq_common::PhysicalOffset;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::file::{KeptError, KeptFile};
+use super::file::{Content, KeptError, POSITION_MAX};
+use crate::encoding::encoded::encoded_fields;
+use crate::index::consume_queue::span::Span;
 use crate::index::runs::{u32_at, u64_at};
 
 /// Neither a record nor a row begins like this, so no file of feature level 4 does.
@@ -155,13 +157,14 @@ impl FileContent {
         self.table.truncate(self.table.partition_point(|&(_, at, _)| (at as usize) < len));
     }
 
-    /// Appends the table. The content stays empty if it has no section.
-    pub(crate) fn finish(&mut self) {
+    /// Appends the table, and returns the header if there is one. The content stays empty if it has no section.
+    pub(crate) fn finish(&mut self) -> Option<Header> {
         if !self.has_origins {
-            return;
+            return None;
         }
         if self.bytes.len() <= HEADER_BYTES {
-            return self.bytes.clear();
+            self.bytes.clear();
+            return None;
         }
         self.table.sort_unstable();
         let least = self.table.first().map_or(u64::MAX, |&(origin, ..)| origin);
@@ -176,39 +179,54 @@ impl FileContent {
             self.bytes.put_u64_le(origin);
             self.bytes.put_u32_le(at);
         }
+        Some(Header { least, greatest: greatest.unwrap_or(0), table_at })
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Header {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Header {
     least: u64,
     greatest: u64,
     table_at: u64,
 }
 
-impl KeptFile {
+encoded_fields!(Header { least, greatest, table_at });
+
+impl Header {
     /// `None` for a file without origins.
-    fn header(&self) -> Result<Option<Header>, KeptError> {
-        if let Some(header) = self.header.get() {
-            return Ok(*header);
-        }
-        let head = self.read(0, HEADER_BYTES.min(self.bytes as usize))?;
-        let header = (head.len() == HEADER_BYTES && head.starts_with(&MAGIC)).then(|| Header {
+    pub(super) fn at_start_of(file: &dyn Content) -> Result<Option<Self>, KeptError> {
+        let head = file.read(0, HEADER_BYTES.min(file.bytes() as usize))?;
+        Ok((head.len() == HEADER_BYTES && head.starts_with(&MAGIC)).then(|| Self {
             least: u64_at(&head, 8),
             greatest: u64_at(&head, 16),
             table_at: u64_at(&head, 24),
-        });
-        Ok(*self.header.get_or_init(|| header))
+        }))
     }
+}
 
+/// The address of the message in this file that was first stored at `origin`.
+pub(crate) fn find_origin(
+    file: &dyn Content,
+    origin: PhysicalOffset,
+    span_at: impl Fn(PhysicalOffset) -> Result<Option<Span>, KeptError>,
+) -> Result<Option<PhysicalOffset>, KeptError> {
+    let Some(position) = file.position_for(origin)? else { return Ok(None) };
+    let address = file.address(position);
+    let Some(span) = span_at(address)? else { return Ok(None) };
+    let in_record = (address.get() - span.physical.get()) as u32;
+    let origins = file.origins(span.physical.get() & POSITION_MAX)?;
+    Ok(origins.filter(|origins| origins.of(in_record) == origin).map(|_| address))
+}
+
+impl dyn Content + '_ {
     /// Those of the record at this position; `None` if the file has none.
-    pub(super) fn origins(&self, record_at: u64) -> Result<Option<Origins>, KeptError> {
+    pub(crate) fn origins(&self, record_at: u64) -> Result<Option<Origins>, KeptError> {
         if self.header()?.is_none() {
             return Ok(None);
         }
         let before = |bytes: u64| match record_at.checked_sub(bytes) {
             Some(at) => self.read(at, bytes as usize),
-            None => Err(self.damaged(format_args!("the origins of the record at {record_at} are too long"))),
+            None => Err(self.damaged(format!("the origins of the record at {record_at} are too long"))),
         };
         let mut encoded = before(FIRST_READ_BYTES)?;
         let bytes = u32_at(&encoded, encoded.len() - LENGTH_BYTES) as usize + LENGTH_BYTES;
@@ -216,16 +234,16 @@ impl KeptFile {
             encoded = before(bytes as u64)?;
         }
         let origins = Origins::decode(&encoded[encoded.len() - bytes..encoded.len() - LENGTH_BYTES]);
-        origins.map(Some).map_err(|error| self.damaged(error))
+        origins.map(Some).map_err(|error| self.damaged(error.to_string()))
     }
 
     /// The only position at which the file can have the message with this origin.
-    pub(super) fn position_for(&self, origin: PhysicalOffset) -> Result<Option<u64>, KeptError> {
+    fn position_for(&self, origin: PhysicalOffset) -> Result<Option<u64>, KeptError> {
         let origin = origin.get();
         let Some(header) = self.header()?.filter(|of| (of.least..=of.greatest).contains(&origin)) else {
             return Ok(None);
         };
-        let (mut low, mut high) = (0, self.bytes.saturating_sub(header.table_at) / ENTRY_BYTES);
+        let (mut low, mut high) = (0, self.bytes().saturating_sub(header.table_at) / ENTRY_BYTES);
         let mut position = None;
         while low < high {
             let middle = low + (high - low) / 2;

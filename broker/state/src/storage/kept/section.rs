@@ -14,12 +14,13 @@ use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::file::{KeptError, KeptFile, POSITION_MAX, UNREADABLE, address_of};
+use super::file::{Content, KeptError, POSITION_MAX, address_of};
 use super::item::KeptItem;
 use super::origins::{self, FileContent};
 use crate::encoding::encoded::encoded_fields;
 use crate::index::consume_queue::span::{Span, SpanContent};
 use crate::index::runs::{u32_at, u64_at};
+use crate::kernel::key_index::KeyEntry;
 use crate::names::TopicId;
 
 const ROW_BYTES: u64 = Span::BYTES as u64 + 12;
@@ -82,6 +83,36 @@ impl Section {
         (u128::from(self.bytes()) * u128::from(part) / u128::from(self.to - self.first).max(1)) as u64
     }
 
+    /// The same section in a file that is about to be written.
+    pub(crate) fn unwritten(self) -> Self {
+        Self { file: 0, ..self }
+    }
+
+    /// Its position in the file.
+    pub(crate) fn start(&self) -> u64 {
+        self.at
+    }
+
+    pub(crate) fn max_timestamp(&self) -> i64 {
+        self.max_timestamp.cast_signed()
+    }
+
+    /// Estimates the bytes of its records from this offset on.
+    pub(crate) fn record_bytes_from(&self, offset: u64) -> u64 {
+        let share = u128::from(self.bytes_within(offset..u64::MAX)) * u128::from(self.rows_at - self.at);
+        (share / u128::from(self.bytes()).max(1)) as u64
+    }
+
+    /// The positions of up to `bytes` of its records from `from` on, rounded up to `step`, and those of their rows.
+    pub(crate) fn ranges_from(&self, from: u64, bytes: u64, step: u64) -> [Range<u64>; 2] {
+        let records = from.min(self.rows_at)..(from + bytes).next_multiple_of(step).min(self.rows_at);
+        let row_at = |position: u64| {
+            self.rows_at + (position - self.at) * self.rows / (self.rows_at - self.at).max(1) * ROW_BYTES
+        };
+        let rows = row_at(records.start)..row_at(records.end);
+        [records, rows]
+    }
+
     fn buckets(&self) -> u64 {
         self.keys / KEYS_PER_BUCKET + 1
     }
@@ -105,13 +136,19 @@ pub(crate) struct SectionWriter {
     section: Section,
     rows: Vec<u8>,
     keys: Vec<(u64, u32)>,
+    first_stored_at: Option<UnixMillis>,
 }
 
 impl SectionWriter {
     pub(crate) fn new(from: u64, file: &mut FileContent) -> Self {
         let (at, max_timestamp) = (file.begin_section() as u64, i64::MIN.cast_unsigned());
         let section = Section { first: from, from, to: from, at, max_timestamp, ..Section::default() };
-        Self { section, rows: Vec::new(), keys: Vec::new() }
+        Self { section, rows: Vec::new(), keys: Vec::new(), first_stored_at: None }
+    }
+
+    /// `None` while it is empty.
+    pub(crate) fn first_stored_at(&self) -> Option<UnixMillis> {
+        self.first_stored_at
     }
 
     /// The bytes that [`Self::finish`] will add.
@@ -150,7 +187,7 @@ impl SectionWriter {
         self.rows.put_u32_le((out.len() - spans_at) as u32);
         self.keys.extend(item.hashes(topic).into_iter().map(|hash| (hash, section.rows as u32)));
         if section.rows == 0 {
-            section.first = first.first;
+            (section.first, self.first_stored_at) = (first.first, Some(first.stored_at));
         }
         section.rows += 1;
         (section.max_timestamp, section.last_stored_at) = (reach.cast_unsigned(), last.stored_at);
@@ -190,8 +227,8 @@ struct Row {
 
 #[derive(Debug, Clone, Copy)]
 pub struct OpenSection<'a> {
-    pub(super) section: &'a Section,
-    pub(super) file: &'a KeptFile,
+    pub(crate) section: &'a Section,
+    pub(crate) file: &'a dyn Content,
 }
 
 impl<'a> OpenSection<'a> {
@@ -202,7 +239,7 @@ impl<'a> OpenSection<'a> {
         wanted: usize,
     ) -> impl Iterator<Item = Result<Span, KeptError>> + 'a {
         let (from, to) = (offsets.start.max(self.section.from), offsets.end.min(self.section.to));
-        let first = if from <= self.section.first { Ok(0) } else { self.first_row(|row| row.end <= from) };
+        let first = if from <= self.section.first { Ok(0) } else { self.row_reaching(from) };
         let (count, step) = (self.section.rows, wanted.clamp(1, ROWS_PER_READ_MAX));
         each(first.map(|first| (first..count).step_by(step)))
             .flat_map(move |first| {
@@ -210,6 +247,21 @@ impl<'a> OpenSection<'a> {
             })
             .take_while(move |row| !row.as_ref().is_ok_and(|row| row.first.first >= to))
             .flat_map(move |row| each(row.and_then(|row| self.spans_of(row, from..to))))
+    }
+
+    /// Adds spans within `offsets` until there are `max`, or one that stands for a failed read. Then it returns the offset
+    /// to continue from.
+    pub(crate) fn read_spans(self, offsets: Range<u64>, max: usize, spans: &mut Vec<Span>) -> Option<u64> {
+        for span in self.spans(offsets.clone(), max) {
+            let is_last = span.is_err() || spans.len() + 1 >= max;
+            let span =
+                span.unwrap_or_else(|_| self.unreadable(spans.last().map_or(offsets.start, Span::end)));
+            spans.extend(span.clip(offsets.start, offsets.end));
+            if is_last {
+                return Some(span.end().min(offsets.end));
+            }
+        }
+        None
     }
 
     /// The record of one of its spans.
@@ -228,12 +280,12 @@ impl<'a> OpenSection<'a> {
     }
 
     /// Stands for its first offset from `from` on. No filter, expiry or search by time skips it without reading it.
-    pub(super) fn unreadable(self, from: u64) -> Span {
+    fn unreadable(self, from: u64) -> Span {
         let max_timestamp = self.section.max_timestamp.cast_signed();
         Span {
             first: from.max(self.section.from),
             count: 1,
-            physical: UNREADABLE,
+            physical: self.file.unreadable(),
             record_bytes: 1,
             tag_code: 0,
             stored_at: self.section.last_stored_at,
@@ -265,11 +317,11 @@ impl<'a> OpenSection<'a> {
         if number == 0 || number == section.rows {
             return Ok(if number == 0 { 0 } else { section.bytes() });
         }
-        let before = self.row(number)?.first.physical.get() - section.address().get();
+        let before = self.row(number)?.first.physical.get() - self.file.address(section.at).get();
         Ok(section.bytes() * before / (section.rows_at - section.at).max(1))
     }
 
-    pub(super) fn span_at(self, address: PhysicalOffset) -> Result<Option<Span>, KeptError> {
+    pub(crate) fn span_at(self, address: PhysicalOffset) -> Result<Option<Span>, KeptError> {
         let Some(number) = self.first_row(|row| row.first.physical <= address)?.checked_sub(1) else {
             return Ok(None);
         };
@@ -283,8 +335,18 @@ impl<'a> OpenSection<'a> {
             .find(has_address))
     }
 
+    /// Adds the records that may have one of these hashes of the key index, and an unreadable one for a failed read.
+    pub(crate) fn search_all(self, topic: TopicId, hashes: &[u64], found: &mut Vec<KeyEntry>) {
+        for &hash in hashes {
+            let spans = self.search(hash).unwrap_or_else(|_| vec![self.unreadable(0)]);
+            let entry =
+                |Span { physical, record_bytes, .. }| KeyEntry { hash, physical, topic, record_bytes };
+            found.extend(spans.into_iter().map(entry));
+        }
+    }
+
     /// The first span of each record that may have this hash.
-    pub(super) fn search(self, hash: u64) -> Result<Vec<Span>, KeptError> {
+    fn search(self, hash: u64) -> Result<Vec<Span>, KeptError> {
         let bounds = self.file.read(self.section.buckets_at() + self.section.bucket_of(hash) * 4, 8)?;
         let [start, end] = [0, 4].map(|at| u64::from(u32_at(&bounds, at)) * KEY_BYTES);
         let keys = self.file.read(self.section.keys_at() + start, end.saturating_sub(start) as usize)?;
@@ -294,6 +356,17 @@ impl<'a> OpenSection<'a> {
             found.extend((row.end > self.section.from).then_some(row.first));
         }
         Ok(found)
+    }
+
+    /// The first row that ends after an offset which is above its first one.
+    fn row_reaching(self, offset: u64) -> Result<u64, KeptError> {
+        // One read finds it where all records have equally many messages.
+        let Section { first, to, rows, .. } = *self.section;
+        let guess = (u128::from(offset - first) * u128::from(rows) / u128::from(to - first).max(1)) as u64;
+        if guess < rows && self.row(guess).map(|row| (row.first.first..row.end).contains(&offset))? {
+            return Ok(guess);
+        }
+        self.first_row(|row| row.end <= offset)
     }
 
     /// The first row for which `is_before` is false.
@@ -316,7 +389,7 @@ impl<'a> OpenSection<'a> {
         let decode = |row: &[u8]| {
             let first = Span::read(row, 0);
             Row {
-                first: Span { physical: address_of(self.file.id, first.physical.get()), ..first },
+                first: Span { physical: self.file.address(first.physical.get()), ..first },
                 reach: Span::read_reach(row, 0),
                 end: u64_at(row, Span::BYTES),
                 spans_bytes: u32_at(row, Span::BYTES + 8),
@@ -335,7 +408,7 @@ impl<'a> OpenSection<'a> {
         let encoded = self.file.read(at, row.spans_bytes as usize)?;
         let mut rest = &encoded[..];
         while !rest.is_empty() && span.end() < offsets.end {
-            let mut next = || decode_varint(&mut rest).map_err(|error| self.file.damaged(error));
+            let mut next = || decode_varint(&mut rest).map_err(|error| self.file.damaged(error.to_string()));
             let (offset_gap, position_gap, time_gap, count) = (next()?, next()?, next()?, next()?);
             if let SpanContent::Batch { position, .. } = &mut span.content {
                 *position = (*position + span.count).wrapping_add(position_gap as u32);

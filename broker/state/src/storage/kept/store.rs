@@ -24,7 +24,8 @@ use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::file::{
-    Failures, ID_STEP, KeptError, KeptFile, POSITION_MAX, UNREADABLE, address_of, encode_pages, pieces,
+    Content, Failures, ID_STEP, KeptError, KeptFile, POSITION_MAX, UNREADABLE, address_of, encode_pages,
+    pieces,
 };
 use super::origins::Origins;
 use super::{KeptFiles, Manifest};
@@ -139,7 +140,7 @@ impl KeptStore {
         if let Some((_, origins)) = self.last_origins.lock().as_ref().filter(|(at, _)| *at == record) {
             return Ok(Arc::clone(origins));
         }
-        let stored = self.file_with(record)?.origins(record.get() & POSITION_MAX)?;
+        let stored = <dyn Content>::origins(&*self.file_with(record)?, record.get() & POSITION_MAX)?;
         let origins = Arc::new(stored.unwrap_or_else(|| Origins::at(record)));
         *self.last_origins.lock() = Some((record, Arc::clone(&origins)));
         Ok(origins)

@@ -1,0 +1,261 @@
+#!/usr/bin/env python3
+"""Evicts messages to a real S3 server and reads them back, in a network namespace that has only loopback."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import re
+import shutil
+import time
+import urllib.request
+from pathlib import Path
+
+import bucket
+import readers
+import sandbox
+from archive import KEYS, MIB, QUICK, URL, Cluster
+from bucket import Bucket, Proxy
+from sandbox import WORK, check, rejected, run, step, wait_for
+
+HISTORY = f"s3://{bucket.NAME}/history"
+TIERED = [
+    f"tiering.url={HISTORY}",
+    "tiering.local_window=16MiB",
+    "tiering.check_interval_ms=500",
+    "topics.retention_check_ms=100",
+    "storage.segment_reuse_s=0",
+    "storage.disk_free_min_bytes=16777216",
+]
+BODY_BYTES = MIB // 4
+DISK_MIB = 224
+
+
+def tiering_of(cluster: Cluster) -> dict[str, object]:
+    part: dict[str, object] = (cluster.ledgermq("admin retention orders") or {}).get("tiering", [{}])[0]
+    return part
+
+
+def send(cluster: Cluster, mib: int) -> None:
+    line = f"send --topic orders --body - --count {mib * MIB // BODY_BYTES} --timeout 60s"
+    cluster.acknowledged |= set(run(cluster.binary, *line.split(), stdin="x" * BODY_BYTES).split())
+
+
+def check_everything_arrives(cluster: Cluster, group: str) -> None:
+    line = f"receive --topic orders --group {group} --count {len(cluster.acknowledged)} --wait 30s --json"
+    received = [json.loads(each) for each in run(cluster.binary, *line.split()).splitlines()]
+    check({each["message_id"] for each in received} == cluster.acknowledged, f"{group} lacks messages")
+    check(all(each["body"] == "x" * BODY_BYTES for each in received), f"{group} got a wrong body")
+
+
+def restart(cluster: Cluster) -> None:
+    """Empties the caches."""
+    cluster.stop()
+    cluster.start()
+
+
+def faults(binary: Path, server: str) -> None:
+    store, proxy = Bucket(server), Proxy()
+    cluster = Cluster(binary, proxy.endpoint, 3, QUICK + TIERED)
+    cluster.start()
+    for topic in ["orders", "local"]:
+        run(binary, "admin", "topic", "create", topic)
+
+    step("evict through a bucket that throttles")
+    turns = itertools.count()
+    proxy.before = lambda _method, _path: 503 if next(turns) % 4 == 0 else None
+    send(cluster, 120)
+    wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
+    print(run(binary, "admin", "retention", "orders"))
+    check_everything_arrives(cluster, "throttled")
+
+    step("the leader is killed after an upload")
+    leader = cluster.processes[cluster.leader()]
+    proxy.heal()
+    proxy.after = lambda method, path: leader.kill() if method == "PUT" and "/objects/" in path else None
+    while leader.poll() is None:
+        send(cluster, 2)
+    proxy.heal()
+
+    step("the bucket does not respond")
+    proxy.before = lambda _method, path: time.sleep(600 if "/history/" in path else 0)
+    restart(cluster)
+    run(binary, "send", "--topic", "local", "--body", "recent")
+    check("recent" in run(binary, "receive", "--topic=local", "--group=waiting", "--count=1"), "a local read failed")
+    status, output, errors = sandbox.attempt(binary, "receive", "--topic=orders", "--group=waiting", "--count=1", "--wait=3s")
+    check(status != 0 and not output, f"an evicted queue looks empty:\n{output}{errors}")
+    cluster.finds("evicted_unreadable", "did not respond")
+    proxy.heal()
+    restart(cluster)
+    check_everything_arrives(cluster, "waiting")
+
+    step("a node is replaced")
+    cluster.processes[3].kill()
+    cluster.processes[3].wait()
+    shutil.rmtree(WORK / "data-3")
+    cluster.start()
+    wait_for("node 3 to lead", lambda: sandbox.attempt(binary, *"admin cluster transfer group-1 3".split())[0] == 0)
+    check_everything_arrives(cluster, "replaced")
+
+    step("an object is altered, and then missing")
+    cluster.wait_archived()
+    step(run(*cluster.restore("--check")).splitlines()[-2])
+    key = next(key for key in store.keys() if key.startswith("history/") and "/objects/" in key)  # noqa: SIM118
+    intact = store.get(key)
+    store.put(key, intact[:-9] + bytes([intact[-9] ^ 1]) + intact[-8:])
+    rejected(*cluster.restore("--check"), because=f"{key} is damaged")
+    run(*cluster.restore("--check", "--evicted", "sizes"))
+    store.delete(key)
+    rejected(*cluster.restore("--check", "--evicted", "sizes"), because=f"{key} is missing")
+    store.put(key, intact)
+
+    step("every disk is lost")
+    cluster.wait_archived()
+    cluster.lose()
+    for node in cluster.nodes:
+        cluster.config(node).write_text(cluster.config(node).read_text().replace(URL, f"{URL}-2"))
+    cluster.settings[cluster.settings.index(TIERED[0])] += "-2"
+    run(binary, "restore", "--from", URL, *cluster.options())
+    cluster.start()
+    wait_for("the copies", lambda: (part := tiering_of(cluster)).get("objects") and part["sources"] == [])
+    for key in store.keys():  # noqa: SIM118
+        if key.startswith("history/"):
+            store.delete(key)
+    restart(cluster)
+    check_everything_arrives(cluster, "restored")
+
+
+class SmallDisks(Cluster):
+    """Three nodes that serve every protocol."""
+
+    def __init__(self, binary: Path, endpoint: str) -> None:
+        small = ["storage.log_room_min_bytes=16777216", "storage.snapshot_interval_bytes=33554432"]
+        super().__init__(binary, endpoint, 3, [*QUICK, *TIERED, *small, "archive.retention_s=60"])
+        for node in self.nodes:
+            ports = {"remoting": 911, "kafka": 92, "mqtt": 883, "web": 80}
+            listen = "".join(f'{name}="127.0.0.1:1{node}{port:03}"\n' for name, port in ports.items())
+            text = self.config(node).read_text().replace("[listen]\n", f"[listen]\n{listen}")
+            self.config(node).write_text(re.sub(r"(\[\[nodes]]\nid=(\d)\n)", r'\1remoting="127.0.0.1:1\g<2>911"\n', text))
+            (WORK / f"data-{node}").mkdir()
+            self.mount(node)
+
+    def mount(self, node: int) -> None:
+        run("mount", "-n", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "disk", WORK / f"data-{node}")
+
+    def kill(self, node: int) -> None:
+        self.processes[node].kill()
+        self.processes[node].wait()
+
+    def wipe(self, node: int) -> None:
+        self.kill(node)
+        run("umount", "-n", WORK / f"data-{node}")
+        self.mount(node)
+
+    def lead(self, node: int) -> None:
+        transfer = f"admin cluster transfer group-1 {node}".split()
+        wait_for(f"node {node} to lead", lambda: sandbox.attempt(self.binary, *transfer)[0] == 0)
+
+    def metric(self, node: int, name: str) -> float:
+        with urllib.request.urlopen(f"http://127.0.0.1:80{node}3/metrics") as metrics:
+            return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (.*)$", metrics.read().decode(), re.MULTILINE)))
+
+    def replace(self, node: int) -> tuple[float, float]:
+        """Returns the bytes that the new replica has copied, and its memory."""
+        self.wipe(node)
+        self.start()
+        self.lead(node)
+        files = [path for path in (WORK / f"data-{node}").rglob("*") if path.parent.name != "log" and path.is_file()]
+        copied = self.metric(node, "ledgermq_commitlog_written_bytes_total")
+        copied += sum({(found := path.stat()).st_ino: found.st_size for path in files if path.exists()}.values())
+        status = Path(f"/proc/{self.processes[node].pid}/status").read_text()
+        memory = int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) * 1024
+        step(f"  node {node} copied {copied / MIB:.0f} MiB, and uses {memory / MIB:.0f} MiB of memory")
+        return copied, memory
+
+    def read_everything(self, name: str, node: int, count: int) -> None:
+        port = 10_000 + 1_000 * node
+        for protocol, parts in {
+            "gRPC": readers.by_grpc(self.binary, name, count),
+            "remoting": readers.by_remoting(port + 911),
+            "Kafka": readers.by_kafka(port + 92),
+            "MQTT": readers.by_mqtt(port + 883, name),
+            "HTTP": readers.by_http(port + 80),
+        }.items():
+            readers.check_all_arrive(parts, count)
+            step(f"  {protocol} got all {count} messages")
+
+    def finish_copy(self, store: Bucket) -> None:
+        """Also deletes the objects of the source."""
+        part = wait_for("the copies", lambda: (of := tiering_of(self)).get("objects") and not of["sources"] and of or None)
+        own = str(part["location"]).removeprefix(f"s3://{bucket.NAME}/")
+        while foreign := [key for key in store.keys("history") if not key.startswith(own)]:
+            for key in foreign:
+                store.delete(key)
+
+
+def history(binary: Path, server: str) -> None:
+    store, count = Bucket(server), options.mib * MIB // readers.BODY_BYTES
+    cluster = SmallDisks(binary, store.endpoint)
+    cluster.start()
+    run(binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
+    run(binary, "mqtt", "bind", readers.TOPIC)
+    for name in ["failover", "replaced", "recovered", "restored"]:
+        readers.subscribe(11_883, name)
+
+    costs = []
+    for numbers in [range(count // 10), range(count // 10, count)]:
+        readers.send(10_911 + 1_000 * cluster.leader(), numbers)
+        step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
+        costs.append(cluster.replace(3))
+    wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
+    print(run(binary, "admin", "retention", readers.TOPIC))
+    # Before that, the first replica did not have a whole window to copy.
+    if options.mib >= 10 * DISK_MIB:
+        check(costs[1][0] <= 1.5 * costs[0][0], "a replacement copies more as the history grows")
+        check(costs[1][1] <= 1.1 * costs[0][1], "the memory grows with the history")
+
+    step("through the new replica")
+    cluster.read_everything("replaced", 3, count)
+
+    step("after a failover")
+    cluster.kill(3)
+    cluster.lead(2)
+    cluster.read_everything("failover", 1, count)
+
+    step("after a recovery from one survivor")
+    cluster.wipe(1)
+    cluster.wipe(3)
+    cluster.kill(2)
+    run(binary, "recover", *cluster.options(2), "--yes")
+    cluster.start()
+    cluster.finish_copy(store)
+    cluster.read_everything("recovered", 2, count)
+
+    step("after a restore from the bucket alone")
+    wait_for("the archive", lambda: cluster.lag_s(cluster.leader()) < 1)
+    cluster.wait_archived("--evicted", "sizes")
+    for node in cluster.nodes:
+        cluster.wipe(node)
+        cluster.config(node).write_text(cluster.config(node).read_text().replace(URL, f"{URL}-2"))
+    cluster.settings[cluster.settings.index(TIERED[0])] += "-2"
+    run(binary, "restore", "--from", URL, *cluster.options())
+    cluster.start()
+    cluster.finish_copy(store)
+    cluster.read_everything("restored", 1, count)
+
+
+def test() -> None:
+    KEYS.write_text(bucket.CREDENTIALS)
+    PARTS[options.part](options.binary, options.server)
+
+
+PARTS = {"faults": faults, "history": history}
+
+if __name__ == "__main__":
+    parser = sandbox.arguments(__doc__)
+    parser.add_argument("part", choices=PARTS)
+    parser.add_argument("--server", choices=bucket.PROGRAMS, default="minio")
+    parser.add_argument("--mib", type=int, default=96, help=f"of history; {20 * DISK_MIB} is twenty times a disk")
+    options = parser.parse_args()
+    sandbox.require("curl", bucket.PROGRAMS[options.server])
+    sandbox.main(test, bridge=False)
