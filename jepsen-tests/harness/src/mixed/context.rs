@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::ageing::Segments;
 use super::features::{self, Feature, Features};
 use super::identities::Identities;
+use super::tiering::Evictions;
 
 pub const WRITER: &str = "writer";
 pub const READER: &str = "reader";
@@ -109,6 +110,7 @@ pub struct Context {
     /// The MQTT sessions that have been offline since the start connect again.
     pub sleepers_wake: tokio::sync::watch::Sender<bool>,
     pub segments: Mutex<Segments>,
+    pub evictions: Mutex<Evictions>,
     /// Counts the deletions of topics. Readers that keep offsets hold it while they work, because an operator stops
     /// such consumers before deleting their topic.
     pub deletions: RwLock<u32>,
@@ -147,6 +149,7 @@ impl Context {
             purged_topics: Mutex::default(),
             sleepers_wake: Default::default(),
             segments: Mutex::default(),
+            evictions: Mutex::default(),
             deletions: RwLock::default(),
         })
     }

@@ -17,7 +17,7 @@ use super::features::{Feature, Features};
 use super::identities::Identities;
 use super::operator::{Operator, schedule};
 use super::small_disks::SmallDisks;
-use super::{readers, writers};
+use super::{readers, tiering, writers};
 use crate::operate::site::{Shell, Site, administrator};
 
 const BROKER_SETTINGS: [&str; 5] = [
@@ -56,7 +56,10 @@ pub async fn run(
 ) -> anyhow::Result<Arc<Context>> {
     let identities = Identities::new(features, [READER, WRITER], dir).await?;
     let mut disks = SmallDisks::default();
-    let site = start(seed, features, settings, &identities.broker_settings, dir, &mut disks)?;
+    let proxy = tiering::start_proxy(seed, features, settings).await?;
+    let mut more = tiering::broker_settings(seed, features, settings, dir, proxy.as_ref());
+    more.extend_from_slice(&identities.broker_settings);
+    let site = start(seed, features, settings, &more, dir, &mut disks)?;
     let context = Arc::new(Context::new(seed, features.clone(), identities, &site.cluster)?);
     let (mut renewing, shared) = (JoinSet::new(), Arc::clone(&context));
     renewing.spawn(async move { shared.identities.keep_renewing().await });
@@ -77,7 +80,7 @@ pub async fn run(
             .into(),
         ),
     );
-    let mut operator = Operator::new(site, &context, settings.clone());
+    let mut operator = Operator::new(site, &context, settings.clone(), proxy);
     operator.prepare().await.with_context(|| format!("cannot set up the cluster in {}", dir.display()))?;
     context.events.lock().clear();
     if let Err(error) = exercise(&mut operator, &context, settings).await {

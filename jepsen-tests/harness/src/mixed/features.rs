@@ -90,6 +90,8 @@ pub enum Feature {
     SizeLimit,
     /// Each disk is smaller than the ballast. Requires root.
     SmallDisks,
+    /// Messages are evicted after 1 or 2 s, to --bucket or to a directory. Excludes size-limit.
+    Tiering,
     /// The cluster starts with two broker groups.
     TwoGroups,
     /// It starts with a third one.
@@ -172,6 +174,12 @@ pub enum Feature {
     SlowDisks,
     /// A broker starts with a clock that is hours or years off, and is asked to lead.
     WrongClock,
+    /// The bucket of the evicted messages closes its connections. Requires --bucket with an http endpoint.
+    BucketDown,
+    /// It delays requests by up to 5 s.
+    BucketSlow,
+    /// It responds with `503 SlowDown`.
+    BucketThrottling,
 }
 
 pub type Features = BTreeSet<Feature>;
@@ -181,6 +189,8 @@ pub const KNOWN_FAULTS: &[(&[Feature], &str)] = &[];
 
 /// Known faults that are so rare that seeds still draw their combinations.
 pub const KNOWN_RACES: &[(&[Feature], &str)] = &[];
+
+pub const BUCKET_FAULTS: [Feature; 3] = [BucketDown, BucketSlow, BucketThrottling];
 
 const PROTOCOLS: [Feature; 5] = [Grpc, Remoting, Kafka, Mqtt, Http];
 
@@ -220,12 +230,29 @@ impl Feature {
             RemoveGroup => &[ThreeGroups, AddGroup],
             PointInTime => &[Restore],
             LostCluster => &[Archive],
+            BucketDown | BucketSlow | BucketThrottling => &[Tiering],
             _ => &PROTOCOLS,
         }
     }
 
+    /// A seed that draws one of these omits it.
+    pub fn rivals(self) -> &'static [Self] {
+        match self {
+            // A broker rejects `topics.retention_bytes` beside a window.
+            Tiering => &[SizeLimit],
+            // Brokers in network namespaces do not reach the proxy.
+            BucketDown | BucketSlow | BucketThrottling => &[SizeLimit, SlowLink],
+            _ => &[],
+        }
+    }
+
+    pub fn can_meet(self, other: Self) -> bool {
+        !self.rivals().contains(&other) && !other.rivals().contains(&self)
+    }
+
     pub fn works_with(self, features: &Features) -> bool {
-        self.prerequisites().is_empty() || self.prerequisites().iter().any(|it| features.contains(it))
+        (self.prerequisites().is_empty() || self.prerequisites().iter().any(|it| features.contains(it)))
+            && !self.rivals().iter().any(|it| features.contains(it))
     }
 
     fn percent(self) -> u64 {
@@ -235,6 +262,7 @@ impl Feature {
             Resends => 80,
             Redrives | KeyTransactions => 60,
             Spread | Rebind | RemoveGroup | PurgedBallast | CompactedBallast => 40,
+            BucketDown | BucketSlow | BucketThrottling => 50,
             Roles | Tokens | Certificates | SizeLimit | SmallDisks => 25,
             _ if self.is_step() => 25,
             _ => 50,
@@ -270,7 +298,7 @@ pub fn draw(seed: u64, without: &[Feature]) -> Features {
     usable(features)
 }
 
-/// Removes the features whose prerequisites are missing.
+/// Removes the features whose prerequisites are missing, or that have a rival.
 pub fn usable(mut features: Features) -> Features {
     while let Some(feature) = features.iter().copied().find(|feature| !feature.works_with(&features)) {
         features.remove(&feature);
@@ -306,13 +334,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_draw_every_pair_of_features_except_the_known_faults() {
+    fn seeds_draw_every_pair_of_features_except_rivals_and_the_known_faults() {
         let drawn: Vec<Features> = (0..400).map(|seed| draw(seed, &[])).collect();
         assert!(drawn.iter().all(|features| !features.is_empty()));
         for (a, b) in Feature::all().flat_map(|a| Feature::all().map(move |b| (a, b))) {
             let is_needed = |it: &Feature| [a, b].iter().any(|own| own == it || own.prerequisites() == [*it]);
             let is_known = KNOWN_FAULTS.iter().any(|(known, _)| known.iter().all(is_needed));
-            assert_eq!(drawn.iter().any(|it| it.contains(&a) && it.contains(&b)), !is_known, "{a} with {b}");
+            let have_met = drawn.iter().any(|it| it.contains(&a) && it.contains(&b));
+            assert_eq!(have_met, a.can_meet(b) && !is_known, "{a} with {b}");
+        }
+    }
+
+    #[test]
+    fn tiering_displaces_no_other_feature() {
+        for seed in 0..100 {
+            let mut others = draw(seed, &[]);
+            others.retain(|it| *it != Tiering && !BUCKET_FAULTS.contains(it));
+            assert_eq!(others, draw(seed, &[Tiering]), "seed {seed}");
         }
     }
 

@@ -11,10 +11,12 @@
 //! | `clients` | the protocols |
 //! | `operator` | administration and faults |
 //! | `ageing`, `small_disks` | the ballast that fills segments, and the limits that it meets |
+//! | `tiering`, `bucket_proxy` | where messages are evicted to, and the faults of that bucket |
 //! | `context` | the state that all of them share |
 //! | `report` | stories, totals and pairs |
 
 mod ageing;
+mod bucket_proxy;
 mod clients;
 mod context;
 mod episode;
@@ -24,6 +26,7 @@ mod operator;
 mod readers;
 mod report;
 mod small_disks;
+mod tiering;
 mod writers;
 
 use std::path::{Path, PathBuf};
@@ -38,7 +41,7 @@ use ledgermq_common::time_args::length_ms;
 use tokio::time::Instant;
 
 use self::episode::Settings;
-use self::features::{Feature, Features, list};
+use self::features::{BUCKET_FAULTS, Feature, Features, list};
 use self::report::Pairs;
 use self::small_disks::SmallDisks;
 use super::run::{a_day_at_most, locked, random_seed};
@@ -70,10 +73,11 @@ pub struct MixedArgs {
     /// After a failure, search this long for the smallest set of features that still fails. 0s skips the search.
     #[arg(long, default_value = "15m", value_parser = length_ms, value_name = "TIME")]
     shrink: u64,
-    /// Put the archives below this s3://BUCKET/PREFIX instead of into the directory of each run.
+    /// Put the archives and the evicted messages below this s3://BUCKET/PREFIX instead of into the directory of each run.
     #[arg(long, value_name = "URL", requires = "bucket_set")]
     bucket: Option<String>,
-    /// A setting of `[archive]` for that bucket, as in `endpoint=http://127.0.0.1:9000`. May be repeated.
+    /// A setting of `[archive]` for that bucket, as in `endpoint=http://127.0.0.1:9000`. Tiering uses its endpoint,
+    /// region, credentials and ca too. May be repeated.
     #[arg(long, value_name = "KEY=VALUE", requires = "bucket")]
     bucket_set: Vec<String>,
     /// Directory for `pairs.csv`, and for the logs and data of failed runs. `chaos-mixed-SEED` by default.
@@ -99,6 +103,9 @@ impl MixedArgs {
         };
         ensure!(!features.is_empty(), "--without excludes every protocol; leave at least one");
         for feature in &features {
+            if let Some(rival) = feature.rivals().iter().find(|rival| features.contains(*rival)) {
+                bail!("--features: {feature} cannot be combined with {rival}");
+            }
             ensure!(
                 feature.works_with(&features),
                 "--features: {feature} needs one of {}",
@@ -123,6 +130,17 @@ impl MixedArgs {
     async fn run_seeds(&mut self) -> anyhow::Result<ExitCode> {
         let (first, settings) = (self.seed.unwrap_or_else(random_seed), self.settings()?);
         self.features(first)?;
+        if settings.plain_bucket_server().is_none() {
+            if let Some(fault) = self.features.iter().find(|feature| BUCKET_FAULTS.contains(feature)) {
+                bail!("--features: {fault} needs --bucket, and --bucket-set endpoint=http://HOST:PORT");
+            }
+            if self.features.is_empty() && !self.without.contains(&Feature::Tiering) {
+                output::line(format_args!(
+                    "no seed draws faults of the bucket, which need --bucket with an http endpoint"
+                ))?;
+                self.without.extend(BUCKET_FAULTS);
+            }
+        }
         let out =
             std::path::absolute(self.out.clone().unwrap_or_else(|| format!("chaos-mixed-{first}").into()))?;
         std::fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
@@ -153,6 +171,9 @@ impl MixedArgs {
             };
             output::line(format_args!("  {verdict} in {:.0?}: {}", context.now(), report::totals(&audit)))?;
             output::line(format_args!("  segments: {}", context.segments.lock()))?;
+            if context.has(Feature::Tiering) {
+                output::line(format_args!("  tiering: {}", context.evictions.lock()))?;
+            }
             let Some(violation) = audit.violations.first() else {
                 if audit.is_conclusive() {
                     passed += 1;
@@ -214,8 +235,10 @@ impl MixedArgs {
         })
         .await?;
         let binary = self.broker_binary.as_ref().map(|path| format!(" --broker-binary {}", path.display()));
+        let mut bucket = self.bucket.as_ref().map(|url| format!(" --bucket {url}")).unwrap_or_default();
+        bucket.extend(self.bucket_set.iter().map(|setting| format!(" --bucket-set {setting}")));
         output::line(format_args!(
-            "  smallest failing set{}: ledgermq chaos mixed --seed {seed} --duration {}s --features {}{}",
+            "  smallest failing set{}: ledgermq chaos mixed --seed {seed} --duration {}s --features {}{}{bucket}",
             if is_complete { "" } else { " within --shrink" },
             self.duration,
             list(&smallest),

@@ -74,14 +74,16 @@ pub fn history(context: &Context, audit: &Audit) -> String {
     events.iter().map(|(at, subject, event)| format!("{:.3} {subject} {event}\n", at.as_secs_f64())).collect()
 }
 
-/// For each pair of features, the number of passed runs in which both took effect.
+/// For each pair of features that can meet, the number of passed runs in which both took effect.
 pub struct Pairs(BTreeMap<[Feature; 2], u64>);
 
 impl Pairs {
     pub fn new() -> Self {
         Self(
             Feature::all()
-                .flat_map(|a| Feature::all().filter(move |b| a < *b).map(move |b| ([a, b], 0)))
+                .flat_map(|a| {
+                    Feature::all().filter(move |b| a < *b && a.can_meet(*b)).map(move |b| ([a, b], 0))
+                })
                 .collect(),
         )
     }

@@ -2,6 +2,7 @@
 //! accounts.
 
 mod deletions;
+mod eviction;
 mod old_data;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use ledgermq_faultnet::{Dice, Link};
 use tokio::time::sleep;
 
 use super::ageing::Ballast;
+use super::bucket_proxy::{BucketFault, BucketProxy};
 use super::clients::kafka_admin::KafkaAdmin;
 use super::context::{Context, READER, Topic, WRITER, has_roles, has_users, password};
 use super::episode::Settings;
@@ -91,17 +93,19 @@ pub struct Operator {
     history: u32,
     /// So does each backup that retention has overtaken.
     overtaken_backups: u32,
-    /// Each needs a new archive.
+    /// Each needs a new archive, and a new place for evicted messages.
     restores: u32,
     settings: Settings,
     /// It runs from the end of `prepare` on.
     ballast: Option<Ballast>,
     /// Counts the times that new readers have read everything.
     readings: u32,
+    /// Only in a run with faults of the bucket.
+    proxy: Option<BucketProxy>,
 }
 
 impl Operator {
-    pub fn new(site: Site, context: &Arc<Context>, settings: Settings) -> Self {
+    pub fn new(site: Site, context: &Arc<Context>, settings: Settings, proxy: Option<BucketProxy>) -> Self {
         let queues = context.topics().iter().map(|topic| (topic.name(), 2)).collect();
         let (dice, is_spread) = (Dice::new(context.seed), !context.has(Feature::Spread));
         let last_group = site.groups + u32::from(context.has(Feature::AddGroup));
@@ -118,6 +122,7 @@ impl Operator {
             settings,
             ballast: None,
             readings: 0,
+            proxy,
         }
     }
 
@@ -208,6 +213,10 @@ impl Operator {
                     .await?;
                 }
             }
+            // The new topic could have evicted messages before it is set to be compacted, which is then rejected.
+            Feature::Recreate if topic == Topic::Table && self.context.has(Feature::Tiering) => {
+                self.recreate(Topic::Events).await?
+            }
             Feature::Recreate => self.recreate(topic).await?,
             Feature::Rebind => self.rebind().await?,
             Feature::Reset => self.reset(topic).await?,
@@ -274,6 +283,9 @@ impl Operator {
             Feature::SlowLink => self.slow_links(node).await?,
             Feature::SlowDisks => self.slow_disks(node).await?,
             Feature::WrongClock => self.start_with_wrong_clock(node).await?,
+            Feature::BucketDown => self.disturb_bucket(BucketFault::Down).await?,
+            Feature::BucketSlow => self.disturb_bucket(BucketFault::Slow).await?,
+            Feature::BucketThrottling => self.disturb_bucket(BucketFault::Throttling).await?,
             other => bail!("{other} is not a step"),
         }
         self.context.exercised.lock().insert(feature);
@@ -546,6 +558,10 @@ impl Operator {
         if self.context.has(Feature::Archive) {
             let archive = self.settings.archive(self.site.cluster.dir(), self.restores);
             self.site.cluster.override_setting(format!("archive.url={archive}"));
+        }
+        if self.context.has(Feature::Tiering) {
+            let url = self.settings.tiering_url(self.site.cluster.dir(), self.restores);
+            self.site.cluster.override_setting(format!("tiering.url={url}"));
         }
         let first = (1..=self.site.groups).map(|id| self.site.cluster.members_of(id)[0]).collect();
         self.begin_history(first, command, lost_from).await

@@ -76,7 +76,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Returns `false` if nothing has moved to kept files.
+    /// Returns `false` if nothing has moved to kept files, or all of that is evicted.
     pub(super) async fn damage_kept_files(&mut self) -> anyhow::Result<bool> {
         self.age(1).await?;
         let group = self.ballast.as_ref().context("there is no ballast")?.group;
@@ -204,12 +204,14 @@ impl Operator {
         if let Err(error) = aged {
             context.accounts.lock().report(Fault::Stalled, "the ballast", format!("{error:#}"));
         }
+        self.wait_for_eviction().await?;
         let deleted = context.segments.lock().deleted();
         context.sleepers_wake.send_replace(true);
         if context.has(Feature::Redrives) {
             self.redrive().await?;
         }
         let mut readers = self.read_again().await?;
+        let had_new_readers = !readers.is_empty();
         self.wait_for_readers(|accounts| {
             accounts.owed_to(accounts.subscribers(|it| it.stopped_at.is_none()))
         })
@@ -221,6 +223,7 @@ impl Operator {
             context.segments.lock().count_moved(deleted, was_read);
         }
         self.look_up_every_key().await?;
+        self.check_downloads(had_new_readers).await?;
         self.check_size_limit().await
     }
 
