@@ -661,7 +661,7 @@ async fn each_wrong_subscription_to_lite_topics_gets_its_code_and_reaches_no_gro
         ("no topic", Code::IllegalTopic, "topic", Sync { topic: None, ..good() }),
         ("no group", Code::IllegalConsumerGroup, "group", Sync { group: None, ..good() }),
         ("unknown topic", Code::TopicNotFound, "nowhere", Sync { topic: resource("nowhere"), ..good() }),
-        ("normal topic", Code::BadRequest, "LITE", Sync { topic: resource("orders"), ..good() }),
+        ("normal topic", Code::IllegalTopic, "LITE", Sync { topic: resource("orders"), ..good() }),
         (
             "illegal name",
             Code::IllegalLiteTopic,

@@ -26,6 +26,15 @@ fn start() -> Cluster {
     eventually("the list of groups", || {
         (cluster.nodes[0].hosted().state().group_list().imported != 0).then_some(())
     });
+    // The import is repeated once the identity of every group is known, and needs all of them then.
+    eventually("the last import", || {
+        cluster.nodes[0].at_edge(async |edge| {
+            for group in ["g", "h", "i"] {
+                edge.router().topology().identity(&GroupName::parse(group).expect("a name"))?;
+            }
+            edge.metadata().import_all().await.ok()
+        })
+    });
     cluster
 }
 
