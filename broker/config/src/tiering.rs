@@ -16,8 +16,8 @@ pub struct TieringSection {
     /// Older messages are only in the bucket. Must be identical on all nodes. Empty disables tiering, and downloads the
     /// evicted messages again.
     pub local_window: String,
-    /// Where evicted messages are stored: `s3://BUCKET/PREFIX`, or the absolute path of a directory that all nodes
-    /// share. It holds their only copy, and must be apart from `archive.url`. The log records it at the first eviction.
+    /// Where evicted messages are stored: `s3://BUCKET/PREFIX`, or the absolute path of an existing directory that all
+    /// nodes share. It holds their only copy, and must be apart from `archive.url`. The log records it at the first eviction.
     pub url: String,
     /// As `archive.endpoint`. This key and the next three apply only if `credentials` is set.
     pub endpoint: String,

@@ -77,7 +77,7 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
         ),
         Problem::EvictedUnreadable => texts!(
             "节点 {node} 无法读取 {group} 已迁出的消息：{detail}。",
-            "请检查存储桶和 `[tiering]`。缺失或损坏的对象须从存储桶的历史版本或副本恢复，切勿删除。读取方会重试，本地消息不受影响。"
+            "请检查存储桶和 `[tiering]`。缺失或损坏的对象须从存储桶的历史版本或副本恢复，切勿删除。读取方会重试，本地消息的消费不受影响。"
         ),
         Problem::TieringFailing => texts!(
             "节点 {node} 上 {group} 的分层存储失败：{detail}。",
@@ -88,7 +88,7 @@ fn chinese_finding(problem: Problem, finding: &Finding) -> (String, String) {
             "请勿删除该位置。对象全部复制到 `tiering.url` 后，此警告会消失。"
         ),
         Problem::TieringReturning => texts!(
-            "节点 {node} 尚未下载完 {group} 已迁出的消息。",
+            "节点 {node} 尚未下载完 {group} 已迁出的消息，或其日志仍引用这些消息。",
             "在所有节点都不再报告此提示之前，请保留存储桶及其凭据。"
         ),
         Problem::ArchiveFailing => texts!(

@@ -163,6 +163,7 @@ pub use kernel::route_changes::RouteVersion;
 pub use kernel::topic_config::KV_CONFIG_BYTES_MAX;
 pub use kernel::topics::QueueRange;
 pub use machine::digest::StateDigest;
+pub use machine::needed_objects::NeededObjects;
 pub use machine::{
     BrokerState, CHECKPOINT_BYTES, CheckpointError, CheckpointMode, OpenStateError, StateConfig,
 };
@@ -186,7 +187,6 @@ pub use retention::relocation::sealer::{SealError, SealLimits, SealStep, Sealer}
 pub use retention::relocation::{RelocationError, RelocationLimits};
 pub use routing::queries::{EndedView, Growth, PlacementView};
 pub use routing::removal::Removal;
-pub use storage::evicted::needed::NeededObjects;
 pub use storage::evicted::object::{EvictedObject, Location, ObjectRef, ObjectStatus};
 pub use storage::evicted::reads::{EvictedAmount, EvictedObjects, ObjectCache, is_pending};
 pub use storage::evicted::returning::Returning;

@@ -47,6 +47,7 @@ const OWN: &[(&str, Needs, &str)] = &[
     ("create_token", &[], ""),
     ("openapi", &[], ""),
     ("show_log_retention", LOOK_AT_CLUSTER, ""),
+    ("show_group_tiering", LOOK_AT_CLUSTER, ""),
     ("query_all_topics", READ_ANY_TOPIC, "?message_id=made"),
     ("create_user", CHANGE_ACCESS, r#"{"password":"made up"}"#),
     ("show_user", LOOK_AT_ACCESS, ""),

@@ -36,6 +36,10 @@ def tiering_of(cluster: Cluster) -> dict[str, object]:
     return part
 
 
+def wait_for_copies(cluster: Cluster) -> None:
+    wait_for("the copies", lambda: (part := tiering_of(cluster)).get("objects") and part["sources"] == [])
+
+
 def send(cluster: Cluster, mib: int) -> None:
     line = f"send --topic orders --body - --count {mib * MIB // BODY_BYTES} --timeout 60s"
     cluster.acknowledged |= set(run(cluster.binary, *line.split(), stdin="x" * BODY_BYTES).split())
@@ -94,7 +98,7 @@ def faults(binary: Path, server: str) -> None:
     cluster.processes[3].wait()
     shutil.rmtree(WORK / "data-3")
     cluster.start()
-    wait_for("node 3 to lead", lambda: sandbox.attempt(binary, *"admin cluster transfer group-1 3".split())[0] == 0)
+    wait_for("node 3 to lead", lambda: sandbox.attempt(binary, "admin", "cluster", "transfer", "group-1", 3)[0] == 0)
     check_everything_arrives(cluster, "replaced")
 
     step("an object is altered, and then missing")
@@ -117,7 +121,7 @@ def faults(binary: Path, server: str) -> None:
     cluster.settings[cluster.settings.index(TIERED[0])] += "-2"
     run(binary, "restore", "--from", URL, *cluster.options())
     cluster.start()
-    wait_for("the copies", lambda: (part := tiering_of(cluster)).get("objects") and part["sources"] == [])
+    wait_for_copies(cluster)
     for key in store.keys():  # noqa: SIM118
         if key.startswith("history/"):
             store.delete(key)
@@ -186,8 +190,8 @@ class SmallDisks(Cluster):
 
     def finish_copy(self, store: Bucket) -> None:
         """Also deletes the objects of the source."""
-        part = wait_for("the copies", lambda: (of := tiering_of(self)).get("objects") and not of["sources"] and of or None)
-        own = str(part["location"]).removeprefix(f"s3://{bucket.NAME}/")
+        wait_for_copies(self)
+        own = str(tiering_of(self)["location"]).removeprefix(f"s3://{bucket.NAME}/")
         while foreign := [key for key in store.keys("history") if not key.startswith(own)]:
             for key in foreign:
                 store.delete(key)

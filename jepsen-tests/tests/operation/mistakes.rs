@@ -222,7 +222,7 @@ async fn sweep(sections: &[&str]) -> Result<()> {
 const PARTS: [&[&str]; 3] = [
     &["node", "cluster", "listen", "advertise", "storage"],
     &["nodes", "groups", "nameservers"],
-    &["topics", "consumer_groups", "access", "mqtt", "archive"],
+    &["topics", "consumer_groups", "access", "mqtt", "archive", "tiering"],
 ];
 
 #[test]

@@ -85,7 +85,7 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::EvictedUnreadable => (
             format!("Node {node} cannot read evicted messages of {group}: {detail}."),
             "Check the bucket and `[tiering]`. Put a missing or damaged object back from a version or a replica of the \
-             bucket, and never delete one. Readers retry, and local messages are not affected."
+             bucket, and never delete one. Readers retry, and consumers of local messages are not affected."
                 .to_owned(),
         ),
         Problem::TieringFailing => (
@@ -96,6 +96,10 @@ fn texts(problem: Problem, finding: &Finding) -> (String, String) {
         Problem::TieringDependsOnSource => (
             format!("{group} still reads {} MiB of evicted messages from {detail}.", count.div_ceil(1 << 20)),
             "Do not delete that location. This warning ends when the objects are copied to `tiering.url`.".to_owned(),
+        ),
+        Problem::TieringReturning if *count == 0 => (
+            format!("The log of {group} on node {node} still refers to evicted messages, which a new replica would download."),
+            "Keep the bucket and its credentials. This ends when retention has deleted that part of the log.".to_owned(),
         ),
         Problem::TieringReturning => (
             format!("Node {node} has yet to download {} MiB of evicted messages of {group}.", count.div_ceil(1 << 20)),

@@ -34,7 +34,7 @@ use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::records::log_index_of;
-use crate::messages::message_query::{place_of, with_id_anywhere};
+use crate::messages::message_query::{place_of, with_id, with_id_anywhere};
 
 const LOG_TARGET: &str = log_target!("trace");
 
@@ -97,7 +97,14 @@ fn begin(
             let message = format!("there are {count} topics; the limit is {TOPICS_SEARCHED_MAX}");
             return Err(Refused::new(Code::BadRequest, format!("topic is missing: {message}")).into());
         }
-        kernel.state.topics()
+        // A search of the bucket may fail, so the topics that have the message locally come first.
+        let mut topics = kernel.state.topics();
+        if kernel.state.evicted_objects().needed().next().is_some() {
+            topics.sort_by_cached_key(|topic| {
+                with_id(kernel, topic.id, &request.message_id, 1).next().is_none()
+            });
+        }
+        topics
     } else {
         kernel.state.topic(&request.topic).into_iter().collect()
     };

@@ -455,7 +455,7 @@ pub(crate) fn check_search_reach(kernel: &Kernel, topic: TopicId) -> Result<(), 
     }
     let why = format!(
         "the message is neither local nor in the newest {UNPAGED_SECTIONS_MAX} parts of the topic in the bucket; \
-         `ledgermq admin query` searches the older ones too"
+         `ledgermq admin message query` searches the older ones too"
     );
     Err(Refused::new(Code::PreconditionFailed, why))
 }

@@ -60,9 +60,21 @@ impl AtLeader for ReadBackupRequest {
             other => not_exported(other),
         })?;
         // After the copy has begun, so that no eviction in it is missed.
-        if !node.config().tiering.partial_backups
-            && let Some(object) = hosted.state().evicted_objects().needed().next()
-        {
+        let (objects, must_be_whole) =
+            (hosted.state().evicted_objects(), !node.config().tiering.partial_backups);
+        let first = self.after.map(|mark| mark.index).or(copy
+            .export
+            .base
+            .as_ref()
+            .map(|of| of.boundary.id.index.get()));
+        if must_be_whole && objects.is_return_replayed_from(LogIndex(first.map_or(0, |last| last + 1))) {
+            return Err(Error::failed_precondition(format!(
+                "{LACKS_EVICTED}, because its log would begin before tiering was switched off. Back up to an empty \
+                 directory once `ledgermq doctor` no longer reports tiering_returning, or keep the bucket and set \
+                 tiering.partial_backups = true on all nodes"
+            )));
+        }
+        if must_be_whole && let Some(object) = objects.needed().next() {
             return Err(Error::failed_precondition(format!(
                 "{LACKS_EVICTED}, which are only in {}. Protect them with versioning or replication of that bucket, and \
                  set tiering.partial_backups = true on all nodes",

@@ -92,7 +92,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
             let finding = of_tiering(Problem::TieringDependsOnSource, tiering.sources.join(" and "));
             findings.push(Finding { count: tiering.source_bytes, ..finding });
         }
-        if tiering.returning_bytes > 0 {
+        if tiering.returning_bytes > 0 || tiering.is_return_in_log {
             findings.push(Finding {
                 count: tiering.returning_bytes,
                 ..of_tiering(Problem::TieringReturning, String::new())

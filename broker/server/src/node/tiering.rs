@@ -76,6 +76,13 @@ impl Stores {
     }
 }
 
+/// A broker that created it could do so below an empty mount point, on its own disk.
+fn require_directory(path: &str) -> Result<(), String> {
+    let missing =
+        || format!("the directory {path} does not exist; mount the shared file system, and create it there");
+    Path::new(path).is_dir().then_some(()).ok_or_else(missing)
+}
+
 /// The client names the settings of the archive.
 fn explain(section: &str, error: &BackupError) -> String {
     let rename = |text: String, key: &str| {
@@ -103,7 +110,17 @@ impl Buckets for Stores {
     }
 
     fn put(&self, location: &Location, name: &str, content: Bytes) -> BucketCall<()> {
-        self.call(location, name, |store, key| async move { store.write_object(&key, content).await })
+        let put =
+            self.call(location, name, |store, key| async move { store.write_object(&key, content).await });
+        let directory = Some(location.url.clone()).filter(|url| url.starts_with('/'));
+        Box::pin(async move {
+            if let Some(directory) = directory {
+                tokio::task::spawn_blocking(move || require_directory(&directory))
+                    .await
+                    .map_err(|error| error.to_string())??;
+            }
+            put.await
+        })
     }
 
     fn list(&self, location: &Location, subfolder: &str) -> BucketCall<Vec<(String, u64)>> {

@@ -81,7 +81,7 @@ fn await_finding(node: &Node, code: &str, words: &str) {
 impl Bed {
     fn start(nodes: usize, adjust: impl Fn(&mut BrokerConfig)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        std::fs::create_dir(directory.path().join("mount")).expect("a directory");
+        std::fs::create_dir_all(directory.path().join("mount/bucket")).expect("a directory");
         let cluster = Cluster::start_with(nodes, |config| {
             settings(config, &directory.path().join("mount/bucket"));
             adjust(config);
@@ -336,6 +336,31 @@ fn an_unreachable_bucket_is_a_retriable_error_and_affects_nothing_local() {
 }
 
 #[test]
+fn nothing_is_evicted_to_an_empty_mount_point_or_to_another_directory_in_its_place() {
+    let (bed, mut sent) = Bed::with_history(1, |_| {});
+    let (bucket, away) = (bed.bucket(), bed.directory.path().join("away"));
+    std::fs::rename(&bucket, &away).expect("unmounted");
+    await_finding(bed.leader(), "tiering_failing", "mount the shared file system");
+    std::fs::create_dir_all(&bucket).expect("a directory on the node's own disk");
+    sent.extend(bed.send(TOPIC, 300..310));
+    let sent_at = std::time::Instant::now();
+    // Both the eviction and the periodic check report it, also once the messages are outside the window.
+    eventually("the refusal", || {
+        let failures = bed.leader().hosted().tiering_status().failures;
+        let refusals = failures.iter().filter(|failure| failure.contains("README is missing")).count();
+        (refusals == 2 && sent_at.elapsed() > Duration::from_secs(1)).then_some(())
+    });
+    assert_eq!((evicted_end(bed.leader(), TOPIC), files(&bucket, "objects")), (Some(300), Vec::new()));
+
+    eventually("the mount", || {
+        drop(std::fs::remove_dir_all(&bucket));
+        std::fs::rename(&away, &bucket).ok()
+    });
+    await_eviction(bed.leader(), TOPIC, 310);
+    assert_eq!(read(bed.leader(), TOPIC), sent);
+}
+
+#[test]
 fn an_altered_or_missing_object_is_an_error_that_names_its_messages() {
     let (mut bed, sent) = Bed::with_history(1, |_| {});
     let object = files(&bed.bucket(), "objects").remove(0);
@@ -367,6 +392,11 @@ fn an_altered_or_missing_object_is_an_error_that_names_its_messages() {
     assert!(error.contains("offsets 0 to ") && error.contains("it is missing"), "{error}");
     await_finding(bed.leader(), "tiering_failing", "are missing or have a wrong size");
     assert_eq!(bed.pull(TOPIC, 299), (Code::Ok, sent[299..].to_vec()));
+    bed.restart(|config| config.tiering.local_window.clear());
+    eventually("both the upkeep and the return to report it", || {
+        (bed.leader().hosted().tiering_status().failures.len() == 2).then_some(())
+    });
+    assert_eq!(bed.leader().hosted().tiering_status().returning_bytes, 0);
 
     std::fs::write(&object, intact).expect("put back");
     eventually("a read", || (bed.pull(TOPIC, 0).0 == Code::Ok).then_some(()));
@@ -409,6 +439,11 @@ fn a_trial_only_reads_its_source_and_a_restored_cluster_copies_the_objects() {
     bed.runtime.block_on(purge(&bed.cluster, 0, TOPIC));
     await_finding(bed.leader(), "tiering_failing", "so it is only read");
 
+    let nested = bed.bucket().join("restored");
+    bed.restore(&backup, |config| config.tiering.url = nested.display().to_string());
+    await_finding(bed.leader(), "tiering_failing", "set it to a separate prefix");
+
+    std::fs::create_dir(&next).expect("a directory");
     bed.restore(&backup, |config| config.tiering.url = next.display().to_string());
     eventually("the copies", || {
         let status = bed.leader().hosted().tiering_status();
@@ -466,6 +501,7 @@ fn the_log_names_the_location_and_one_node_without_the_settings_changes_nothing(
     await_eviction(bed.leader(), TOPIC, 320);
     assert_eq!(read(bed.leader(), TOPIC), sent);
     assert!(!elsewhere.exists());
+    await_finding(bed.leader(), "tiering_failing", "new objects still go to");
 }
 
 #[test]
@@ -500,6 +536,13 @@ fn switching_tiering_off_brings_the_messages_back_if_they_fit() {
         let status = bed.leader().hosted().tiering_status();
         (status.evicted_bytes + status.returning_bytes == 0).then_some(())
     });
+    await_finding(bed.leader(), "tiering_returning", "a new replica would download");
+    let backup = bed.directory.path().join("backup");
+    let refused = bed
+        .runtime
+        .block_on(back_up(bed.leader(), &["g"], &backup, |_| {}))
+        .expect_err("it needs the bucket");
+    assert!(refused.message().contains("before tiering was switched off"), "{refused}");
     std::fs::remove_dir_all(bed.bucket()).expect("deleted");
     bed.restart(|_| {});
     assert_eq!(read(bed.leader(), TOPIC), sent);

@@ -12,6 +12,7 @@ pub(crate) mod digest;
 mod dispatch;
 mod lifecycle;
 pub(crate) mod meta_store;
+pub(crate) mod needed_objects;
 mod persistence;
 mod queries;
 pub(crate) mod records;

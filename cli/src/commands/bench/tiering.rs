@@ -82,6 +82,9 @@ pub async fn run(arguments: TieringArgs) -> anyhow::Result<ExitCode> {
     let dir = new_directory("--dir", &arguments.dir, arguments.size.saturating_mul(4))?;
     let to = arguments.to.clone().unwrap_or_else(|| dir.path().join("objects"));
     let to = if bucket_args::is_bucket(&to) { to } else { std::path::absolute(to)? };
+    if !bucket_args::is_bucket(&to) {
+        std::fs::create_dir_all(&to).with_context(|| format!("--to: cannot create {}", to.display()))?;
+    }
     let access = arguments.bucket.access(&ArchiveSection::default());
     let mut plan = ClusterPlan::new(binary, dir.path());
     plan.worker_threads = 1;

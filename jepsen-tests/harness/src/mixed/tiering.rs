@@ -20,7 +20,12 @@ impl Settings {
             Some(bucket) => {
                 format!("{bucket}/{}-tiering-{restores}", dir.file_name().unwrap_or_default().display())
             }
-            None => dir.join(format!("tiering-{restores}")).display().to_string(),
+            None => {
+                let directory = dir.join(format!("tiering-{restores}"));
+                // Without it nothing is evicted, which fails the run.
+                drop(std::fs::create_dir_all(&directory));
+                directory.display().to_string()
+            }
         }
     }
 

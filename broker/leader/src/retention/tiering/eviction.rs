@@ -11,7 +11,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
@@ -20,7 +19,7 @@ use ledgermq_state::command::{EvictQueues, ReserveObjects, ReturnObjects};
 use ledgermq_state::{EvictionPlanning, Evictor, Location, ObjectStatus, PackedObject, Typed};
 use tokio::time::{Instant, sleep};
 
-use super::{LOG_TARGET, Result, may_work, not_done, own_location, propose, report, upload};
+use super::{LOG_TARGET, Result, marker, may_work, not_done, own_location, propose, report, upkeep, upload};
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
 use crate::kernel::bucket::{Agreed, Buckets};
@@ -41,8 +40,6 @@ const PAUSE_NANOS_PER_BYTE: u64 = 2;
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Beside the returned messages, the disk must keep room for so many segments.
 const RETURN_ROOM_SEGMENTS: u64 = 4;
-const README: &str = "LedgerMQ has evicted messages to this folder, which holds their only copy. Do not delete or change \
-                      objects, and set no lifecycle rule that expires them.\n";
 
 /// What this leader remembers of its last round.
 #[derive(Default)]
@@ -65,7 +62,7 @@ pub(super) async fn keep_evicting(weak: &Weak<Retainer>, buckets: &dyn Buckets, 
         let kernel = &retainer.kernel;
         let outcome = match kernel.local_window() {
             Agreed::Window(window) if may_work(kernel) => rounds.run(kernel, buckets, window).await,
-            Agreed::Off if may_work(kernel) => switch_off(kernel).await.map(|()| false),
+            Agreed::Off if may_work(kernel) => switch_off(kernel, buckets).await.map(|()| false),
             _ => Ok(false),
         };
         // With a backlog and a bucket that fails now and then, every round fails somewhere.
@@ -103,7 +100,7 @@ impl Rounds {
         let location = own_location(kernel, &kernel.state.evicted_objects())?;
         // While the bucket fails, nothing is read or reserved.
         if !std::mem::take(&mut self.is_writable) {
-            buckets.put(&location, "README", Bytes::from_static(README.as_bytes())).await?;
+            marker::prepare(kernel, buckets, &location).await?;
         }
         let released_below = kernel.state.retention_view().released_below;
         let limit = PhysicalOffset(self.reached.max(released_below).get() + ROUND_BYTES_MAX);
@@ -194,6 +191,7 @@ async fn store(
     location: &Location,
     batch: Vec<PackedObject>,
 ) -> Result {
+    marker::prepare(kernel, buckets, location).await?;
     let objects = batch.iter().map(|object| object.checksum).collect();
     let reserve = ReserveObjects { location: location.clone(), objects, at: kernel.now() };
     let first = propose(kernel, Typed::ReserveObjects(reserve)).await?;
@@ -208,17 +206,17 @@ async fn store(
         Result::Ok((number, content))
     });
     let objects = try_join_all(uploads.collect::<Vec<_>>()).await?;
+    // The file system may have been unmounted meanwhile.
+    marker::check(buckets, location).await?;
     let sections = propose(kernel, Typed::EvictQueues(EvictQueues { objects })).await?;
     tracing::debug!(target: LOG_TARGET, group = %kernel.name, first, sections, "evicted messages");
     kernel.blocking.run(crate::memory::release).await.map_err(not_done)
 }
 
 /// Has every replica download the evicted messages, if this one has room for them.
-async fn switch_off(kernel: &Arc<Kernel>) -> Result {
+async fn switch_off(kernel: &Arc<Kernel>, buckets: &dyn Buckets) -> Result {
     let objects = kernel.state.evicted_objects();
-    if objects.location.is_none() {
-        return Ok(());
-    }
+    let Some(location) = &objects.location else { return Ok(()) };
     let bytes =
         objects.bytes_with_status(ObjectStatus::Live) + objects.bytes_with_status(ObjectStatus::Returning);
     let reserve = kernel.log_room_min_bytes() + RETURN_ROOM_SEGMENTS * kernel.group.segment_bytes();
@@ -232,6 +230,10 @@ async fn switch_off(kernel: &Arc<Kernel>) -> Result {
              disks, or set the window again",
             kernel.node
         ));
+    }
+    // Objects return in order, so a missing one would hold up all later ones.
+    if objects.with_status(ObjectStatus::Live).next().is_some() {
+        upkeep::find_missing(kernel, buckets, location, &objects).await?;
     }
     propose(kernel, Typed::ReturnObjects(ReturnObjects { next_number: objects.next_number })).await?;
     tracing::info!(target: LOG_TARGET, group = %kernel.name, bytes, "tiering is off; the replicas download the evicted messages");

@@ -5,13 +5,16 @@
 //! | [`eviction`] | the leader | uploads what is outside the local window, or switches tiering off |
 //! | [`upkeep`] | the leader | deletes unused objects, and copies those of another cluster |
 //! | [`returning`] | every replica | downloads the objects after tiering was switched off |
+//! | [`marker`] | every replica | checks that it sees the folder that the log has recorded |
 //! | [`report`](mod@report) | the leader | answers `ShowTiering` |
 
 mod eviction;
+mod marker;
 pub(crate) mod report;
 mod returning;
 mod upkeep;
 
+use std::path::Path;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -43,6 +46,7 @@ pub(super) struct Failures {
     eviction: Mutex<Option<String>>,
     upkeep: Mutex<Option<String>>,
     returning: Mutex<Option<String>>,
+    marker: Mutex<Option<String>>,
 }
 
 /// What one replica knows about the bucket.
@@ -60,6 +64,8 @@ pub struct TieringStatus {
     pub source_bytes: u64,
     /// What this replica has yet to download, because tiering was switched off.
     pub returning_bytes: u64,
+    /// A copy of this replica's log would have to download the returned messages again.
+    pub is_return_in_log: bool,
     /// Objects that wait for their deletion.
     pub unused_bytes: u64,
     pub downloaded_bytes: u64,
@@ -74,12 +80,16 @@ impl Retainer {
     /// Its cost grows with the number of objects.
     pub(crate) fn tiering_status(&self) -> TieringStatus {
         let (kernel, objects) = (&self.kernel, self.kernel.state.evicted_objects());
-        let Failures { eviction, upkeep, returning } = &self.tiering_failures;
+        let Failures { eviction, upkeep, returning, marker } = &self.tiering_failures;
         let mut status = TieringStatus {
             location: objects.location.as_ref().map(ToString::to_string),
             returning_bytes: objects.bytes_with_status(ObjectStatus::Returning),
+            is_return_in_log: objects.is_return_replayed_from(kernel.group.oldest_index()),
             unused_bytes: objects.bytes_with_status(ObjectStatus::Unused),
-            failures: [eviction, upkeep, returning].iter().filter_map(|of| of.lock().clone()).collect(),
+            failures: [eviction, upkeep, returning, marker]
+                .iter()
+                .filter_map(|of| of.lock().clone())
+                .collect(),
             ..TieringStatus::default()
         };
         if let Agreed::Window(window) = kernel.local_window() {
@@ -133,7 +143,11 @@ pub(super) async fn keep_tiering(weak: Weak<Retainer>, every: Duration) {
             }
         }
     };
-    tokio::join!(lead, returning::keep_returning(&weak, buckets, every));
+    tokio::join!(
+        lead,
+        returning::keep_returning(&weak, buckets, every),
+        marker::keep_checking(&weak, buckets, check_interval)
+    );
 }
 
 fn may_work(kernel: &Kernel) -> bool {
@@ -167,13 +181,13 @@ fn own_location(kernel: &Kernel, objects: &EvictedObjects) -> Result<Location> {
     let url = kernel.tiering_url().ok_or("a majority of the replicas must have the same tiering.url")?;
     let origin_of = |folder: &str| folder.split('/').next().map(str::to_owned);
     let is_source = |other: &Location| {
-        other.url.trim_end_matches('/') == url.trim_end_matches('/')
-            && origin_of(&other.folder) != origin_of(&folder)
+        let (theirs, own) = (Path::new(&other.url), Path::new(&url));
+        (theirs.starts_with(own) || own.starts_with(theirs)) && origin_of(&other.folder) != origin_of(&folder)
     };
     if objects.location.iter().chain(objects.needed().map(|of| &of.at.location)).any(|of| is_source(of)) {
         return Err(format!(
-            "tiering.url = {url} belongs to the cluster from which this one was restored, so it is only read; unless \
-             this is a trial, set it to a new prefix on all nodes"
+            "tiering.url = {url} overlaps that of the cluster from which this one was restored, so it is only read; \
+             unless this is a trial, set it to a separate prefix on all nodes"
         ));
     }
     Ok(Location { url, folder })

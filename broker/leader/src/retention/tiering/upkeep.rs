@@ -8,6 +8,7 @@
 //! | `claims/copy-IDENTITY` | a restored or recovered group that has yet to copy objects | that group, or the operator |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +18,9 @@ use ledgermq_state::command::{ForgetObjects, MoveObjects};
 use ledgermq_state::{EvictedObject, EvictedObjects, Location, ObjectRef, ObjectStatus, Typed};
 use tokio::time::{Instant, sleep};
 
-use super::{Result, download, may_work, not_done, own_folder, own_location, propose, report, upload};
+use super::{
+    Result, download, marker, may_work, not_done, own_folder, own_location, propose, report, upload,
+};
 use crate::defects::{self, Defect};
 use crate::kernel::Kernel;
 use crate::kernel::bucket::{Agreed, Buckets, OBJECTS};
@@ -85,7 +88,13 @@ impl Upkeep {
             find_missing(kernel, buckets, location, &objects).await?;
             self.checks_until_listing = CHECKS_PER_LISTING;
         }
-        held.map_or(Ok(()), Err)
+        let ignored = kernel.tiering_url().filter(|url| Path::new(url) != Path::new(&location.url)).map(|url| {
+            format!(
+                "tiering.url is {url}, but new objects still go to {location}, which the log has recorded. Keep that \
+                 location and set the URL back; to move, switch tiering off and on, or restore"
+            )
+        });
+        held.or(ignored).map_or(Ok(()), Err)
     }
 
     /// Returns whether there is no other claim, and else what the operator should know about it.
@@ -148,6 +157,9 @@ impl Upkeep {
         let mut next = Vec::from_iter(next.copied());
         next.sort_by_key(|object| object.number);
         next.truncate(COPIED_AT_ONCE);
+        if !next.is_empty() {
+            marker::prepare(kernel, buckets, &own).await?;
+        }
         let copies = join_all(
             next.iter().map(|object| copy_object(kernel, buckets, &own, object, &claim)).collect::<Vec<_>>(),
         )
@@ -166,6 +178,7 @@ impl Upkeep {
             release_claim(kernel, buckets, source, &claim).await;
         }
         if !numbers.is_empty() {
+            marker::check(buckets, &own).await?;
             propose(kernel, Typed::MoveObjects(MoveObjects { location: own, numbers: numbers.clone() }))
                 .await?;
         }
@@ -253,7 +266,7 @@ async fn delete_unused(
 }
 
 /// `objects` is from before the listing. Only a download finds altered bytes.
-async fn find_missing(
+pub(super) async fn find_missing(
     kernel: &Kernel,
     buckets: &dyn Buckets,
     location: &Location,
@@ -269,7 +282,7 @@ async fn find_missing(
     let Some(first) = missing.first() else { return Ok(()) };
     Err(format!(
         "{} objects in {location}/{OBJECTS} are missing or have a wrong size. The first is {}, which begins with {}; put \
-         it back from a version or a replica of the bucket",
+         it back from a version or a replica of the bucket, or give its messages up with `ledgermq admin topic purge`",
         missing.len(),
         first.name(),
         kernel.state.describe_evicted(first, 0..first.bytes)

@@ -19,9 +19,9 @@ use crate::kernel::window_files::{is_ids_file_lost, read_id, read_ids_file};
 use crate::machine::BrokerState;
 use crate::machine::applied::Applied;
 use crate::machine::arriving::Arriving;
+use crate::machine::needed_objects::NeededObjects;
 use crate::machine::records::RecordValue;
 use crate::machine::shared_files::SharedFiles;
-use crate::storage::evicted::needed::NeededObjects;
 use crate::storage::kept::copy;
 use crate::timers::queue::TimerEntry;
 

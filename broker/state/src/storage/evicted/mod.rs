@@ -6,7 +6,6 @@
 //! | [`object`] | one object, and the statuses that it goes through |
 //! | [`reads`] | reading through a cache, without waiting |
 //! | [`search`] | finding messages by id, key or origin |
-//! | [`needed`] | the objects on which a backup depends |
 //! | [`returning`] | turning an object into a kept file again |
 //!
 //! Invariants:
@@ -14,7 +13,6 @@
 //! - An unused object never becomes live again, so deleting it races with nothing.
 //! - A returning object differs between replicas, like a pending seal. No answer of apply and no digest depends on it.
 
-pub(crate) mod needed;
 pub(crate) mod object;
 pub(crate) mod reads;
 pub(crate) mod returning;
@@ -59,14 +57,16 @@ pub(crate) struct Evicted {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Numbering {
-    next: u64,
+    pub(crate) next: u64,
     /// The first object of the last reservation.
     first_reserved: u64,
     /// Where objects were last written. Empty while tiering is off.
     location: Arc<Location>,
+    /// The index of the last `ReturnObjects`, or 0.
+    returned_at: u64,
 }
 
-encoded_fields!(Numbering { next, first_reserved, location });
+encoded_fields!(Numbering { next, first_reserved, location, returned_at });
 
 alone! { ObjectNumbering => Numbering, Storage.evicted.numbering }
 in_large_map! { EvictedObject => Arc<EvictedObject>, Storage.evicted.objects, |owner, number, object| {
@@ -353,6 +353,7 @@ impl Storage {
             }
         }
         evicted.set_location(kernel, Location::default());
+        evicted.numbering.returned_at = kernel.applying_index.get();
         // In a replay, the kept files may have them already.
         evicted.settle(kernel, self.kept.manifest.returned_below);
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
+use ledgermq_common::{LogIndex, PhysicalOffset, QueueId, QueueOffset};
 
 use super::object::{EvictedObject, EvictedSection, Location, ObjectRef, ObjectStatus};
 use super::{keys_of, queues_of};
@@ -118,11 +118,17 @@ pub struct EvictedObjects {
     /// Where objects were last written; `None` while tiering is off.
     pub location: Option<Arc<Location>>,
     pub next_number: u64,
+    returned_at: u64,
 }
 
 impl EvictedObjects {
     pub fn get(&self, number: u64) -> Option<&EvictedObject> {
         self.objects.get(&number).map(Arc::as_ref)
+    }
+
+    /// Whether a replay of the log from this entry on downloads objects, because tiering was switched off in it.
+    pub fn is_return_replayed_from(&self, first: LogIndex) -> bool {
+        self.returned_at != 0 && first.get() <= self.returned_at
     }
 
     /// Oldest first.
@@ -169,7 +175,12 @@ impl<S: HasStorage> State<S> {
         let applied = self.applied_state();
         let evicted = &applied.storage().evicted;
         let location = Some(Arc::clone(&evicted.numbering.location)).filter(|of| !of.url.is_empty());
-        EvictedObjects { objects: evicted.objects.clone(), location, next_number: evicted.numbering.next }
+        EvictedObjects {
+            objects: evicted.objects.clone(),
+            location,
+            next_number: evicted.numbering.next,
+            returned_at: evicted.numbering.returned_at,
+        }
     }
 
     /// From this offset on, this replica reads the queue from its disk.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::object::{EvictedObject, ObjectRef, ObjectStatus};
-use crate::command::Command;
+use crate::command::{Command, CommandError};
+use crate::storage::evicted::Numbering;
+use crate::storage::evicted::object::{EvictedObject, ObjectRef, ObjectStatus};
 
 const COMMANDS: [&str; 4] = ["ReserveObjects", "EvictQueues", "MoveObjects", "ForgetObjects"];
 
@@ -27,7 +28,7 @@ impl NeededObjects {
         self.needed.get(&object.number) == Some(object)
     }
 
-    pub(crate) fn note_numbering(&mut self, numbering: &super::Numbering) {
+    pub(crate) fn note_numbering(&mut self, numbering: &Numbering) {
         self.next_number = numbering.next;
     }
 
@@ -43,7 +44,7 @@ impl NeededObjects {
     }
 
     /// Takes the next command of the log.
-    pub fn follow(&mut self, encoded: &Bytes) -> Result<(), crate::command::CommandError> {
+    pub fn follow(&mut self, encoded: &Bytes) -> Result<(), CommandError> {
         if !Command::required_level(encoded).is_some_and(|of| COMMANDS.contains(&of.command)) {
             return Ok(());
         }
