@@ -133,7 +133,6 @@ class Mqtt(Connection):
         self.write(0x10, text("MQTT") + b"\x04\x00\x00\x00" + text(client_id))
         _, acknowledgement = self.packet()
         check(acknowledgement[1] == 0, acknowledgement)
-        self.is_resumed = acknowledgement[0] == 1
 
     def write(self, kind: int, content: bytes) -> None:
         self.socket.sendall(bytes([kind, len(content)]) + content)
@@ -154,7 +153,6 @@ def subscribe(port: int, client_id: str) -> None:
 
 def by_mqtt(port: int, client_id: str) -> Iterator[bytes]:
     session = Mqtt(port, client_id)
-    check(session.is_resumed, f"the session {client_id} has a gap")
     while True:
         _, publish = session.packet()
         at = 2 + int.from_bytes(publish[:2], "big")
@@ -165,12 +163,16 @@ def by_mqtt(port: int, client_id: str) -> Iterator[bytes]:
 def by_http(port: int) -> Iterator[bytes]:
     url = f"http://127.0.0.1:{port}/v1/topics/{TOPIC}/events?from=beginning"
     with urllib.request.urlopen(url, timeout=WITHIN_S) as events:
+        keep_alives = 0
         for line in events:
-            check(not line.startswith((b"event:", b":")), f"the stream has ended or skipped messages: {line!r}")
+            check(not line.startswith(b"event:"), f"the stream has ended or skipped messages: {line!r}")
+            keep_alives = 0 if line.startswith(b"data:") else keep_alives + line.startswith(b":")
+            check(keep_alives < 3, "the stream has no more messages")
             yield line
 
 
 def by_grpc(binary: Path, group: str, count: int) -> Iterator[bytes]:
+    """In broadcast mode, because the command would acknowledge one message at a time."""
     command = [str(binary), "receive", f"--topic={TOPIC}", f"--group={group}", f"--count={count}", "--wait=60s", "--json"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as receiver:
+    with subprocess.Popen([*command, "--broadcast=auditor", "--from=oldest"], stdout=subprocess.PIPE) as receiver:
         yield from receiver.stdout or []

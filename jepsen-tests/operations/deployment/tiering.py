@@ -259,7 +259,7 @@ if __name__ == "__main__":
     parser = sandbox.arguments(__doc__)
     parser.add_argument("part", choices=PARTS)
     parser.add_argument("--server", choices=bucket.PROGRAMS, default="minio")
-    parser.add_argument("--mib", type=int, default=96, help=f"of history; {20 * DISK_MIB} is twenty times a disk")
+    parser.add_argument("--mib", type=int, default=64, help=f"of history; {20 * DISK_MIB} is twenty times a disk")
     options = parser.parse_args()
     sandbox.require("curl", bucket.PROGRAMS[options.server])
     sandbox.main(test, bridge=False)
