@@ -61,7 +61,8 @@ final class GrpcLite {
         suite.waiting("lite.parent", GrpcLite::parent);
         for (String reader : List.of("subscriber", "wildcard", "ordinary")) {
             suite.waiting("lite.filter-tags-of-" + reader, c -> filter(c, reader, Grpc.filter(FilterType.TAG, "a || c")));
-            suite.waiting("lite.filter-sql-of-" + reader, c -> filter(c, reader, Grpc.filter(FilterType.SQL, "number > 1 AND TAGS <> 'c'")));
+            suite.waiting("lite.filter-sql-of-" + reader,
+                c -> filter(c, reader, Grpc.filter(FilterType.SQL, "number > 1 AND TAGS <> 'c'")));
         }
         suite.waiting("lite.expired-delivery", GrpcLite::expiredDelivery);
         suite.waiting("lite.ordinary-consumer", GrpcLite::ordinaryConsumer);
