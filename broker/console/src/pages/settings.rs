@@ -65,7 +65,9 @@ impl Config {
 
 pub async fn list(page: &Page) -> Result<Reply> {
     let name = page.params.required("name")?;
-    let config = Config::read(page, &name).await?;
+    let tiering = page.admin.show_tiering(wire::ShowTieringRequest { topic: name.clone() });
+    let (config, tiering) = tokio::join!(Config::read(page, &name), tiering);
+    let config = config?;
     let may_update = page.may(Intent::UpdateTopic(&name));
     let columns = [
         Text(page.t("Setting", "设置项")),
@@ -88,9 +90,27 @@ pub async fn list(page: &Page) -> Result<Reply> {
         }
     };
     View::new(Section::Topics).title(page.t("Topic settings", "主题设置")).subtitle(topic_link(&name)).show(html! {
+        // A leader of an earlier release does not know the call.
+        @if let Ok(tiering) = &tiering { (tiering_facts(page, &tiering.parts)) }
         (card(page.t("Settings with an effect", "生效的设置"), "", table(page, &columns, rows(false))))
         (card(page.t("Settings that are only stored and reported", "仅保存和显示的设置"), "", table(page, &columns, rows(true))))
     })
+}
+
+fn tiering_facts(page: &Page, parts: &[wire::TieringPart]) -> Markup {
+    let sum = |of: fn(&wire::TieringPart) -> u64| parts.iter().map(of).sum::<u64>();
+    let (local, evicted) = (sum(|part| part.topic_local_messages), sum(|part| part.topic_evicted_messages));
+    let window = parts.iter().map(|part| part.local_window.as_str()).find(|window| !window.is_empty());
+    html! {
+        @if window.is_some() || evicted > 0 {
+            (card(page.t("Tiering", "分层存储"), "", html! { dl.facts.inset {
+                dt { (page.t("Local window", "本地窗口")) } dd { (window.unwrap_or(page.t("Off", "已关闭"))) }
+                dt { (page.t("Messages on local disks", "本地磁盘上的消息")) } dd { (format::count(local)) }
+                dt { (page.t("Messages in the bucket", "存储桶中的消息")) }
+                dd { (format::count(evicted)) span.muted { " (" (format::bytes(sum(|part| part.topic_evicted_bytes))) ")" } }
+            } }))
+        }
+    }
 }
 
 /// The stored value, or else the `typed` one, for each broker group if they differ. `only` may name one broker group.

@@ -36,12 +36,11 @@ pub async fn show(page: &Page) -> Result<Reply> {
         max: ROWS,
         ..Default::default()
     };
-    let (shown, history, readers, retention, tiering, config) = tokio::join!(
+    let (shown, history, readers, retention, config) = tokio::join!(
         page.admin.show_topic(wire::ShowTopicRequest { name: name.clone() }),
         page.admin.show_history(wire::ShowHistoryRequest { topic: name.clone(), ..Default::default() }),
         page.admin.list_consumer_group_stats(readers),
         page.admin.show_retention(wire::ShowRetentionRequest { topic: name.clone() }),
-        page.admin.show_tiering(wire::ShowTieringRequest { topic: name.clone() }),
         page.admin.show_topic_config(wire::ShowTopicConfigRequest { name: name.clone() }),
     );
     if let Err(error) = &shown
@@ -90,8 +89,6 @@ pub async fn show(page: &Page) -> Result<Reply> {
         @if let Some(lite) = &lite { (card(page.t("Lite topics", "轻量主题"), "", section(page, lite, |lite| lite_table(page, lite)))) }
         (card(page.t("Settings", "设置"), changes(page, &name, topic, retained), html! {
             (section(page, &retention, |retention| retention_facts(page, topic, retention)))
-            // A leader of an earlier release does not know the call.
-            @if let Ok(tiering) = &tiering { (tiering_facts(page, &tiering.parts)) }
             (section(page, &config, |config| config_table(page, config)))
         }))
     })
@@ -212,22 +209,6 @@ fn lite_table(page: &Page, list: &wire::ShowLiteTopicsResponse) -> Markup {
         @if list.lite_topics.is_empty() { (empty(page, icons::TOPICS, page.t("No lite topics", "没有轻量主题"), text, None)) }
         @else { (table(page, &columns, rows)) }
         (pager(page, "lite", &list.next.as_ref().map(cursor_text).unwrap_or_default(), ""))
-    }
-}
-
-fn tiering_facts(page: &Page, parts: &[wire::TieringPart]) -> Markup {
-    let sum = |of: fn(&wire::TieringPart) -> u64| parts.iter().map(of).sum::<u64>();
-    let (local, evicted) = (sum(|part| part.topic_local_messages), sum(|part| part.topic_evicted_messages));
-    let window = parts.iter().map(|part| part.local_window.as_str()).find(|window| !window.is_empty());
-    html! {
-        @if window.is_some() || evicted > 0 {
-            dl.facts.inset {
-                dt { (page.t("Local window", "本地窗口")) } dd { (window.unwrap_or(page.t("Off", "已关闭"))) }
-                dt { (page.t("Messages on local disks", "本地磁盘上的消息")) } dd { (format::count(local)) }
-                dt { (page.t("Messages in the bucket", "存储桶中的消息")) }
-                dd { (format::count(evicted)) span.muted { " (" (format::bytes(sum(|part| part.topic_evicted_bytes))) ")" } }
-            }
-        }
     }
 }
 
