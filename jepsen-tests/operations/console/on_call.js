@@ -149,7 +149,9 @@ async function onCall(browser, locale) {
   await click("link", t("Continue", "继续"));
   await shows(t("Paused at the limit.", "已达上限"));
   assert.equal(await rows.count(), 200);
-  const times = await rows.locator("time").evaluateAll((all) => all.map((time) => time.dateTime));
+  const printed = await rows.locator("time").evaluateAll((all) => all.map((time) => time.dateTime));
+  // The page omits a fraction of zero, so its text does not sort by time.
+  const times = printed.map((time) => new Date(time).toISOString());
   assert.deepEqual(times, times.toSorted().reverse());
   assert.deepEqual(await rows.locator("mark").allInnerTexts(), Array(200).fill(MARKUP));
   await click("link", t("Search the rest", "搜索剩余部分"));
