@@ -36,6 +36,8 @@ const CHUNK_IDS: usize = 128 * 1024 / size_of::<WindowEntry>();
 /// A table is rebuilt as a whole, inside apply. One for four million ids would hold heartbeats up, and need
 /// its memory twice meanwhile. With so many, a full window takes two thirds of 16,384 slots in each.
 const TABLES: usize = 368;
+/// A table that uses less than this part of its capacity shrinks, so the memory of a burst is released with its ids.
+const SPARSE_PART: usize = 8;
 /// Entries with one id in a table.
 const SAME_ID_MAX: usize = 4;
 /// Part of what is persisted, like the hash function itself.
@@ -299,7 +301,8 @@ impl MessageIdWindow {
     fn drop_oldest(&mut self) {
         let sequence = self.oldest;
         let key = self.at(sequence).key;
-        match self.by_key[table_of(key as u64)].find_entry(key as u64, |&low| low == sequence as u32) {
+        let table = &mut self.by_key[table_of(key as u64)];
+        match table.find_entry(key as u64, |&low| low == sequence as u32) {
             Ok(found) => {
                 found.remove();
             }
@@ -308,6 +311,11 @@ impl MessageIdWindow {
                 let was_in_set = self.same_id.remove(&(lower, upper, sequence));
                 assert!(was_in_set, "every id in the window is in its table or in the set");
             }
+        }
+        if table.len() < table.capacity() / SPARSE_PART {
+            let (chunks, first_chunk_at) = (&self.chunks, self.first_chunk_at);
+            let hash_of = |&low: &u32| entry_at(chunks, first_chunk_at, whole(low, sequence)).key as u64;
+            table.shrink_to(2 * table.len(), hash_of);
         }
         self.oldest += 1;
         if self.oldest - self.first_chunk_at == CHUNK_IDS as u64 {
@@ -369,6 +377,15 @@ mod tests {
 
     fn entry(number: u64, stored_at: u64) -> WindowEntry {
         WindowEntry { key: key_of(number).get(), queue: 0, offset: number, stored_at: UnixMillis(stored_at) }
+    }
+
+    #[test]
+    fn the_tables_shrink_after_a_burst() {
+        let mut window = MessageIdWindow::default();
+        (0..100_000).for_each(|number| window.insert(entry(number, number)));
+        window.expire(UnixMillis(MESSAGE_ID_WINDOW_MS + 99_000));
+        assert!((99_000..100_000).all(|number| window.find(key_of(number)) == Some(entry(number, number))));
+        assert!(window.by_key.iter().map(HashTable::capacity).sum::<usize>() < 20_000);
     }
 
     #[test]
