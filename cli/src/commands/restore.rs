@@ -289,7 +289,7 @@ fn access_json(later: &LaterAccessChanges) -> Value {
 
 fn told(restored: &[Restored], checks_access: bool) -> (String, Value) {
     let (mut lines, mut rows) = (Vec::new(), Vec::new());
-    for Restored { group, node, end, gap, cut_at, is_standby, access_changes } in restored {
+    for Restored { group, node, end, gap, lacking_objects, cut_at, is_standby, access_changes } in restored {
         lines.push(match end {
             Some(end) if end.at.get() == 0 => {
                 format!("{group}: restored; the group had no activity before that time")
@@ -302,13 +302,16 @@ fn told(restored: &[Restored], checks_access: bool) -> (String, Value) {
         lines.extend(gap.iter().map(|gap| {
             format!("{group}: the messages before log offset {} were not in the backup", gap.log_start)
         }));
+        lines.extend(
+            lacking_objects.iter().map(|why| format!("{group}: reads of evicted messages will fail: {why}")),
+        );
         if *is_standby {
             lines.push(format!(
                 "{group}: on standby, as at that time; after the start, run `ledgermq admin cluster add-group {group}`"
             ));
         }
         let (index, at_ms) = end.map(|end| (end.index, end.at.get())).unzip();
-        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some(), "standby": is_standby, "access_changes": access_changes.as_ref().map(access_json) }));
+        rows.push(json!({ "group": group, "node": node, "last_index": index, "last_ms": at_ms, "cut_ms": cut_at, "incomplete": gap.is_some() || lacking_objects.is_some(), "standby": is_standby, "access_changes": access_changes.as_ref().map(access_json) }));
     }
     let active = restored.iter().filter(|group| !group.is_standby).count();
     let cut = cut_line(active, restored.iter().find_map(|group| group.cut_at).map(UnixMillis::get));

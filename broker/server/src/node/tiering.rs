@@ -52,7 +52,7 @@ impl Stores {
         Self { access, section, own_url: url, by_url: Mutex::default() }
     }
 
-    fn store(&self, url: &str) -> Result<Store, String> {
+    pub(crate) fn store(&self, url: &str) -> Result<Store, String> {
         if let Some(store) = self.by_url.lock().get(url) {
             return Ok(store.clone());
         }

@@ -8,11 +8,12 @@
 //! | the data directory has groups, or another member of a group runs | refused: that is no new cluster |
 //! | the configuration has other groups or another size of segments than the backup | refused: handles and offsets would be wrong |
 //! | a file is damaged, or retained messages are missing ([`check`]) | refused |
+//! | objects with evicted messages are missing, or cannot be listed | refused after the copy, which the next run continues |
 //! | the process ends half-way | all lies in `restoring/`, on which no broker starts; the same restore continues there |
 //! | the time is before the backup is whole | refused, naming the earliest |
 //! | the time is after its end, or an object before it is missing | refused, naming the latest |
 //!
-//! Every check comes before the first write, so a rejected restore leaves the data directory as it was. Only series
+//! Every other check comes before the first write, so a rejected restore leaves the data directory as it was. Only series
 //! are verified while they are written, so that a bucket is downloaded once.
 
 mod access_changes;
@@ -78,6 +79,8 @@ pub struct Restored {
     pub end: Option<LogEnd>,
     /// The retained messages that the backup lacked, if that was allowed.
     pub gap: Option<Gap>,
+    /// Why evicted messages cannot be read, if that was allowed.
+    pub lacking_objects: Option<String>,
     /// The time of the cut at which all groups end.
     pub cut_at: Option<UnixMillis>,
     /// The group was added after the target.
@@ -152,13 +155,18 @@ pub async fn restore(
     }
     // No log is finished before all are copied, because a finished one cannot be continued.
     let (mut copies, mut later_access) = (BTreeMap::new(), BTreeMap::new());
+    let mut lacking = BTreeMap::new();
     let home = groups.iter().map(|(entry, _)| entry.id).min();
     for (entry, saved) in &here {
         let directory = unfinished.join(entry.id.to_string());
         let copy = import::Copy::begin(config, &data_dir, saved, &directory, limit, target).await;
         let error = match copy {
             Ok(mut copy) => {
+                lacking.extend(copy.lacking_objects(config).await.map(|why| (entry.id, why)));
                 let accepted = accept(&copy.gap()).map_err(RestoreError::from).and_then(|()| {
+                    if let Some(why) = lacking.get(&entry.id).filter(|_| !allow_incomplete) {
+                        return Err(without_objects(&entry.name, why));
+                    }
                     if Some(entry.id) == home {
                         later_access
                             .insert(entry.id, copy.later_access_changes(target.keeps_access_changes)?);
@@ -195,6 +203,7 @@ pub async fn restore(
             node,
             end,
             gap,
+            lacking_objects: lacking.remove(&entry.id),
             cut_at,
             is_standby,
             access_changes,
@@ -206,6 +215,13 @@ pub async fn restore(
     fs::rename(unfinished, finished)?;
     File::open(data_dir.root())?.sync_all()?;
     Ok(restored)
+}
+
+fn without_objects(group: &str, why: &str) -> RestoreError {
+    RestoreError::Refused(format!(
+        "{group} needs evicted messages, but {why}. Check `[tiering]` or put the objects back, and run the command \
+         again. If their messages have expired since, or to start without them, add --allow-incomplete"
+    ))
 }
 
 fn restored_on(group: &GroupEntry) -> u64 {

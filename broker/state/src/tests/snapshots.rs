@@ -382,7 +382,7 @@ fn a_snapshot_tells_its_feature_level_without_being_restored() {
         node.send(3);
         let (_, snapshot) = node.snapshot();
         for copy in for_peer(&node, &snapshot).expect("made").into_iter().chain([snapshot]) {
-            assert_eq!(BrokerState::feature_level_of_snapshot(stream(&copy)).expect("read"), level);
+            assert_eq!(BrokerState::survey_snapshot(stream(&copy)).expect("read").0, level);
         }
     }
 }

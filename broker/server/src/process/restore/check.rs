@@ -51,7 +51,7 @@ fn read(
         starts_at =
             PhysicalOffset(BackupBase::decode(file.next_chunk()?.unwrap_or_default())?.next_physical_offset);
         match &mut evicted {
-            Some(evicted) => evicted.objects = BrokerState::objects_of_snapshot(Box::new(file))?,
+            Some(evicted) => evicted.objects = BrokerState::survey_snapshot(Box::new(file))?.1,
             None => while file.next_chunk()?.is_some() {},
         }
     }

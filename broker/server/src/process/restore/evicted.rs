@@ -8,6 +8,8 @@ use ledgermq_proto::admin::backup_entries::{Entry, Kind};
 use ledgermq_state::{Location, NeededObjects, ObjectRef};
 
 use super::RestoreError;
+use crate::config::BrokerConfig;
+use crate::node::tiering::Stores;
 
 const DOWNLOADS_AT_ONCE: usize = 4;
 
@@ -71,6 +73,28 @@ impl Evicted {
             self.faults.extend(found.into_iter().flatten());
         }
         Ok(())
+    }
+
+    /// Lists the objects as a broker with this configuration reads them: where the log has them, or below its own
+    /// `tiering.url`, which may be a replica of the bucket. Returns what is wrong.
+    pub(super) async fn find_lacking(&mut self, config: &BrokerConfig) -> Option<String> {
+        let (stores, own) = (Stores::new(config), config.tiering.url.as_str());
+        let open = |url: &str| stores.store(url).map_err(RestoreError::Refused);
+        let why = match self.verify(open, false).await {
+            Ok(()) => {
+                let first = self.faults().next()?;
+                format!(
+                    "{} of {} objects are missing or have a wrong size: {first}",
+                    self.faults.len(),
+                    self.count()
+                )
+            }
+            Err(error) => format!("their bucket cannot be listed: {error}"),
+        };
+        self.faults.clear();
+        let has_replica =
+            !own.is_empty() && self.verify(|_| open(own), false).await.is_ok() && self.faults.is_empty();
+        (!has_replica).then_some(why)
     }
 
     /// Drops the faults of objects that have expired or moved during the check. `saved` is the series as it is now.

@@ -25,7 +25,7 @@ use prost::Message as _;
 
 use super::check::{Gap, short_command};
 use super::target::{Cursor, Limit, Target};
-use super::{LaterAccessChanges, LogEnd, RestoreError};
+use super::{Evicted, LaterAccessChanges, LogEnd, RestoreError};
 use crate::config::{BrokerConfig, GroupEntry};
 use crate::execution::roster;
 use crate::node::data_dir::DataDir;
@@ -52,6 +52,7 @@ struct Seen<'a> {
     initial_level: Option<Bytes>,
     log_start: PhysicalOffset,
     released: PhysicalOffset,
+    evicted: Evicted,
 }
 
 fn source_of(saved: &GroupBackup, target: Target) -> String {
@@ -93,12 +94,12 @@ impl<'a> Copy<'a> {
     ) -> Result<Self, RestoreError> {
         let (marker, log) = (directory.join(SOURCE), directory.join("log"));
         let is_continued = marker.exists();
-        let (level, log_start) = match base_of(saved)? {
-            Some(base) => {
-                (BrokerState::feature_level_of_snapshot(base.body)?, base.boundary.next_physical_offset)
-            }
-            None => (FeatureLevel::FIRST, PhysicalOffset(0)),
-        };
+        let (mut level, mut log_start, mut evicted) =
+            (FeatureLevel::FIRST, PhysicalOffset(0), Evicted::default());
+        if let Some(base) = base_of(saved)? {
+            (level, evicted.objects) = BrokerState::survey_snapshot(base.body)?;
+            log_start = base.boundary.next_physical_offset;
+        }
         data_dir.create_durably(&log)?;
         let store = StoreConfig { segment_bytes: saved.segment_bytes(), ..StoreConfig::in_directory(log) };
         let identity = Identity {
@@ -112,7 +113,7 @@ impl<'a> Copy<'a> {
             drop(fs::remove_file(&marker));
         })?;
         let (cursor, released) = (Cursor::new(saved, limit), PhysicalOffset(0));
-        let seen = Seen { saved, cursor, level, initial_level: None, log_start, released };
+        let seen = Seen { saved, cursor, level, initial_level: None, log_start, released, evicted };
         let mut copy = Self { import, marker, seen, kept: Vec::new() };
         match copy.fill(limit, is_continued, target).await {
             Ok(()) => Ok(copy),
@@ -138,9 +139,13 @@ impl<'a> Copy<'a> {
         for chunk in next.map_or_else(|| saved.entries(), |index| saved.entries_from(index)) {
             let chunk = chunk?;
             let count = chunk.len();
-            let entries = Vec::from_iter(
-                chunk.into_iter().take_while(|entry| self.seen.takes(entry)).map(entry_from_wire),
-            );
+            let mut entries = Vec::with_capacity(count);
+            for entry in chunk {
+                if !self.seen.takes(&entry)? {
+                    break;
+                }
+                entries.push(entry_from_wire(entry));
+            }
             self.import.append(&entries).await?;
             if entries.len() < count || limit.ends_at(saved, self.end().index) {
                 break;
@@ -166,9 +171,11 @@ impl<'a> Copy<'a> {
             let entries = self.import.imported(LogIndex(next.unwrap_or(0)))?;
             let Some(last) = entries.last() else { break };
             next = Some(last.id.index.get() + 1);
-            if !entries.into_iter().all(|entry| self.seen.takes(&entry_to_wire(entry))) {
-                let why = "the interrupted restore went beyond the end of this one; run the command again to start afresh";
-                return Err(RestoreError::Refused(why.to_owned()));
+            for entry in entries {
+                if !self.seen.takes(&entry_to_wire(entry))? {
+                    let why = "the interrupted restore went beyond the end of this one; run the command again to start afresh";
+                    return Err(RestoreError::Refused(why.to_owned()));
+                }
             }
         }
         if let Some(next) = next {
@@ -197,6 +204,11 @@ impl<'a> Copy<'a> {
     pub(super) fn gap(&self) -> Option<Gap> {
         let Seen { saved, released, log_start, .. } = self.seen;
         (released < log_start).then(|| Gap { group: saved.name().to_owned(), log_start })
+    }
+
+    /// Why the evicted messages cannot all be read, if that is so.
+    pub(super) async fn lacking_objects(&mut self, config: &BrokerConfig) -> Option<String> {
+        self.seen.evicted.find_lacking(config).await
     }
 
     pub(super) async fn interrupt(self) {
@@ -233,7 +245,7 @@ impl<'a> Copy<'a> {
 
 impl Seen<'_> {
     /// Returns false if the restore ends before this entry.
-    fn takes(&mut self, entry: &Entry) -> bool {
+    fn takes(&mut self, entry: &Entry) -> Result<bool, RestoreError> {
         let (is_restored, at) = (self.cursor.advance(entry), self.cursor.end.at);
         match short_command(entry) {
             Some(Command::RaiseFeatureLevel(raise)) if is_restored || at.get() == 0 => {
@@ -245,7 +257,10 @@ impl Seen<'_> {
             }
             _ => {}
         }
-        is_restored
+        if is_restored {
+            self.evicted.follow(entry)?;
+        }
+        Ok(is_restored)
     }
 }
 

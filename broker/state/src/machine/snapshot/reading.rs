@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use ledgermq_common::{FeatureLevel, LogIndex};
+use ledgermq_common::FeatureLevel;
 
 use super::{
     END, FILES, IDS, KEY_RUN_BYTES, KEY_RUN_END, MAGIC_WHOLE, NamedFiles, RECORDS, RUN_BYTES, RUN_END,
@@ -119,41 +119,23 @@ fn read_record(reader: &mut FieldReader<'_>) -> io::Result<(RecordKey, RecordVal
 }
 
 impl BrokerState {
-    /// Reads a snapshot up to its first record, which is the feature level unless that is the first level.
-    pub fn feature_level_of_snapshot(from: ledgermq_raft_store::SnapshotReader) -> io::Result<FeatureLevel> {
-        let (_, mut from) = copy::receive(from, LogIndex(0), None)?;
-        let mut magic = [0; MAGIC_WHOLE.len()];
-        from.read_exact(&mut magic)?;
-        names_files(&magic)?;
-        loop {
-            match read_section(&mut from)? {
-                (RECORDS, content) if !content.is_empty() => {
-                    return Ok(match read_record(&mut FieldReader::new(&content))? {
-                        (_, RecordValue::FeatureLevel(level)) => level,
-                        _ => FeatureLevel::FIRST,
-                    });
-                }
-                (END, _) => return Ok(FeatureLevel::FIRST),
-                // In the copy for a peer or a backup, the index and the ids precede the records.
-                _ => {}
-            }
-        }
-    }
-
-    /// Reads a whole snapshot for the objects that have its evicted messages.
-    pub fn objects_of_snapshot(from: ledgermq_raft_store::SnapshotReader) -> io::Result<NeededObjects> {
-        let (returned_below, mut from) = copy::returned_below(from)?;
+    /// Reads a whole snapshot for its feature level, and for the objects that have its evicted messages.
+    pub fn survey_snapshot(
+        from: ledgermq_raft_store::SnapshotReader,
+    ) -> io::Result<(FeatureLevel, NeededObjects)> {
+        let ((returned_below, mut from), mut level) = (copy::returned_below(from)?, FeatureLevel::FIRST);
         let (mut magic, mut objects) = ([0; MAGIC_WHOLE.len()], NeededObjects::default());
         from.read_exact(&mut magic)?;
         names_files(&magic)?;
         loop {
             let (kind, content) = read_section(&mut from)?;
             if kind == END {
-                return io::copy(&mut from, &mut io::sink()).map(|_| objects);
+                return io::copy(&mut from, &mut io::sink()).map(|_| (level, objects));
             }
             let mut reader = FieldReader::new(&content);
             while kind == RECORDS && reader.remaining() > 0 {
                 match read_record(&mut reader)?.1 {
+                    RecordValue::FeatureLevel(recorded) => level = recorded,
                     RecordValue::ObjectNumbering(numbering) => objects.note_numbering(&numbering),
                     RecordValue::EvictedObject(object) => objects.note_object(&object, returned_below),
                     _ => {}
