@@ -73,6 +73,8 @@ const RECEIVE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(5);
 /// While a receive waits for the bucket, it looks for local messages this often.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(50);
+/// How long lower priorities wait for the download of a higher one.
+const PRIORITY_WAIT: Duration = Duration::from_secs(1);
 
 /// A receive, from its first look to its response.
 struct Poll<'a> {
@@ -512,6 +514,7 @@ impl<'a> Poll<'a> {
             Wanted::Tags(_) => self.batch,
             Wanted::Sql(_) => SQL_EXAMINED_MAX,
         };
+        let mut priority_wait_ends = None;
         loop {
             let plan = self.delivery.kernel.state.plan_receive(&state::ReceiveRequest {
                 consumer_group: self.consumer_group.id,
@@ -526,6 +529,13 @@ impl<'a> Poll<'a> {
             });
             self.note_misses();
             let plan = plan?;
+            if plan.overtakes_download()
+                && let Some((missed, until)) = self.awaited_priority(&mut priority_wait_ends)
+            {
+                drop(plan);
+                drop(Box::pin(missed.wait(&self.delivery.kernel, until)).await);
+                continue;
+            }
             let loading = self
                 .delivery
                 .kernel
@@ -546,6 +556,17 @@ impl<'a> Poll<'a> {
             }
             messages_max /= 2;
         }
+    }
+
+    /// The downloads that the lower priorities wait for, and until when. A bucket that fails delays nothing.
+    fn awaited_priority(&self, ends: &mut Option<Instant>) -> Option<(Missed, Instant)> {
+        let (now, limit) = (Instant::now(), misses::wait_limit(self.consumer.context.deadline));
+        let until = *ends.get_or_insert(now + PRIORITY_WAIT.min(limit.saturating_duration_since(now) / 2));
+        let cache = self.delivery.kernel.object_cache.as_ref()?;
+        let missed = &mut *self.missed.lock();
+        let is_hopeless = missed.is_empty() || missed.failure(&self.delivery.kernel).is_some();
+        (now < until && !is_hopeless && cache.recent_failure().is_none())
+            .then(|| (std::mem::take(missed), until))
     }
 
     /// What a message takes in the answer. The entry of a dead letter is a reference to it.

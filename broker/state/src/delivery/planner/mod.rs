@@ -158,6 +158,8 @@ pub struct LeasePlan {
     has_gaps: bool,
     /// Unwanted by the index or by the memory.
     skipped: u64,
+    /// The highest priority of which it leaves out a message that has to be downloaded.
+    awaited_priority: Option<u32>,
     memory: Arc<FilterMemory>,
     reservation: Reservation,
 }
@@ -166,6 +168,11 @@ impl LeasePlan {
     /// May be empty: then proposing the plan moves the group past messages it does not want.
     pub fn messages(&self) -> &[PlannedMessage] {
         &self.messages
+    }
+
+    /// Whether it has a message of a lower priority than one that has to be downloaded.
+    pub fn overtakes_download(&self) -> bool {
+        self.awaited_priority.is_some_and(|awaited| self.messages.iter().any(|of| of.queue.get() < awaited))
     }
 
     /// The message does not match after all (its tag has the code of a wanted one): it will be
@@ -390,6 +397,7 @@ impl<S: HasDelivery> State<S> {
             removed: Vec::new(),
             has_gaps: false,
             skipped: 0,
+            awaited_priority: None,
             memory: Arc::clone(&request.memory),
             reservation: Reservation::new(self, request),
         };
@@ -401,7 +409,7 @@ impl<S: HasDelivery> State<S> {
             let mut lane = lane.lock();
             let mut candidates = self.candidates(request, &lane)?;
             let mut holes_left = std::mem::take(&mut candidates.holes_left);
-            let mut waiting = None;
+            let (mut waiting, mut awaited, by_priority) = (None, None, candidates.by_priority);
             for candidate in candidates.in_turn() {
                 match candidate {
                     Candidate::Ended(queue, offset, attempt) => {
@@ -417,9 +425,11 @@ impl<S: HasDelivery> State<S> {
                             );
                             continue;
                         };
-                        if !request.filter.may_match_entry(&entry)
-                            || !self.is_ready(entry.physical, entry.record_bytes)
-                        {
+                        if !request.filter.may_match_entry(&entry) {
+                            continue;
+                        }
+                        if !self.is_ready(entry.physical, entry.record_bytes) {
+                            awaited = awaited.max(Some(queue));
                             continue;
                         }
                         plan.push(None, PlannedMessage { queue: queue_id, offset: at, entry, attempt });
@@ -443,7 +453,7 @@ impl<S: HasDelivery> State<S> {
                             self.read_ready((request.topic, QueueId(queue)), at..to, examine as u32, wanted);
                         let is_short = read.messages.len() < left && read.next < to;
                         if is_short && read.next.get() < self.evicted_end(request.topic, QueueId(queue)) {
-                            waiting = Some(queue);
+                            (waiting, awaited) = (Some(queue), awaited.max(Some(queue)));
                         }
                         scanned += read.messages.len() as u64;
                         let mut unlimited = usize::MAX;
@@ -454,6 +464,7 @@ impl<S: HasDelivery> State<S> {
                     }
                 }
             }
+            plan.awaited_priority = awaited.filter(|_| by_priority);
             request.memory.count_examined(scanned as usize);
             let firsts = plan.parts.chunk_by(|a, b| a.queue == b.queue).filter_map(<[_]>::first);
             let is_empty = plan.messages.is_empty()
