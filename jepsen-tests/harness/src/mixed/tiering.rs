@@ -73,6 +73,10 @@ pub fn broker_settings(
         "tiering.check_interval_ms=500".to_owned(),
         "tiering.partial_backups=true".to_owned(),
     ];
+    // A history that goes back in time needs the objects that have expired since.
+    if ![Feature::Restore, Feature::Recover, Feature::Backups].iter().any(|it| features.contains(it)) {
+        all.push("tiering.delete_after_s=1".to_owned());
+    }
     for key in ACCESS_KEYS {
         let own = proxy.filter(|_| key == "endpoint").map(BucketProxy::endpoint);
         let value = own.as_deref().or(settings.bucket_setting(key));

@@ -92,8 +92,15 @@ impl Retainer {
                 .collect(),
             ..TieringStatus::default()
         };
-        if let Agreed::Window(window) = kernel.local_window() {
-            status.local_window = Some(window);
+        match kernel.local_window() {
+            Agreed::Window(window) if kernel.state.feature_level() >= features::TIERING => {
+                status.local_window = Some(window);
+            }
+            Agreed::Window(_) if kernel.leads() && kernel.state.topic_count() > 0 => status.failures.push(format!(
+                "tiering.local_window has no effect below feature level {}; run `ledgermq admin cluster upgrade`",
+                features::TIERING
+            )),
+            Agreed::Window(_) | Agreed::Off | Agreed::Unknown => {}
         }
         if let Some(cache) = &kernel.object_cache {
             status.downloaded_bytes = cache.downloaded_bytes.load(Ordering::Relaxed);

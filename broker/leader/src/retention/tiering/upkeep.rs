@@ -4,7 +4,7 @@
 //!
 //! | Claim | Written by | Removed by |
 //! |---|---|---|
-//! | `claims/leader-TERM-TIME` | the leader, at every check | any other leader with this folder. One that keeps returning is a running clone |
+//! | `claims/leader-TERM-TIME-INTERVAL` | the leader, at every check | any other leader with this folder. One that keeps returning is a running clone |
 //! | `claims/copy-IDENTITY` | a restored or recovered group that has yet to copy objects | that group, or the operator |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use crate::retention::sealing::running;
 
 const CLAIMS: &str = "claims";
 const LEADER_CLAIM: &str = "leader-";
-/// Nothing is deleted until so many checks have found no other claim.
+/// Nothing is deleted until so many checks have found no other claim, and its writer has missed as many.
 const QUIET_CHECKS: u32 = 3;
 /// All objects are listed once in so many checks.
 const CHECKS_PER_LISTING: u32 = 60;
@@ -39,8 +39,11 @@ const FORGOTTEN_AT_ONCE: usize = 1_000;
 /// What the leader of one term remembers.
 #[derive(Default)]
 struct Upkeep {
+    every: Duration,
     claim: Option<String>,
     quiet_checks: u32,
+    /// Until then, a leader whose claim was removed may still renew it.
+    quiet_until: Option<Instant>,
     /// The other leaders' claims that it has removed.
     removed_claims: BTreeSet<String>,
     checks_until_listing: u32,
@@ -50,7 +53,7 @@ struct Upkeep {
 }
 
 pub(super) async fn keep_objects(weak: &Weak<Retainer>, buckets: &dyn Buckets, every: Duration) {
-    let mut upkeep = Upkeep::default();
+    let mut upkeep = Upkeep { every, ..Upkeep::default() };
     loop {
         sleep(every).await;
         let Ok(retainer) = running(weak) else { return };
@@ -80,7 +83,7 @@ impl Upkeep {
         let quiet_checks = std::mem::take(&mut self.quiet_checks);
         let (is_alone, held) = self.renew_claim(kernel, buckets, location).await?;
         self.quiet_checks = if is_alone { quiet_checks.saturating_add(1) } else { 0 };
-        if self.quiet_checks > QUIET_CHECKS {
+        if self.quiet_checks > QUIET_CHECKS && self.quiet_until.is_none_or(|until| Instant::now() >= until) {
             delete_unused(kernel, buckets, location, &objects).await?;
         }
         self.checks_until_listing = self.checks_until_listing.saturating_sub(1);
@@ -104,9 +107,8 @@ impl Upkeep {
         buckets: &dyn Buckets,
         location: &Location,
     ) -> Result<(bool, Option<String>)> {
-        let own = self
-            .claim
-            .get_or_insert_with(|| format!("{LEADER_CLAIM}{}-{}", kernel.term(), kernel.now().get()));
+        let (term, now, every_ms) = (kernel.term(), kernel.now().get(), self.every.as_millis());
+        let own = self.claim.get_or_insert_with(|| format!("{LEADER_CLAIM}{term}-{now}-{every_ms}"));
         buckets.put(location, &format!("{CLAIMS}/{own}"), claim_text(kernel)).await?;
         let others = buckets
             .list(location, CLAIMS)
@@ -118,6 +120,9 @@ impl Upkeep {
         let is_alone = leaders.is_empty() && copies.is_empty();
         let has_clone = leaders.iter().any(|name| self.removed_claims.contains(name));
         if !leaders.is_empty() {
+            let intervals = leaders.iter().filter_map(|name| name.rsplit('-').next()?.parse::<u32>().ok());
+            let longest = Duration::from_millis(intervals.max().unwrap_or_default().into());
+            self.quiet_until = self.quiet_until.max(Some(Instant::now() + longest * QUIET_CHECKS));
             self.removed_claims.extend(leaders.iter().cloned());
             buckets.delete(location, CLAIMS, leaders).await?;
         }
