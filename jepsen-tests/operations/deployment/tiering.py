@@ -29,6 +29,7 @@ TIERED = [
 ]
 BODY_BYTES = MIB // 4
 DISK_MIB = 224
+GROWTH_MAX = {"copied bytes": 1.5, "memory of a new replica": 1.1, "memory of a broker": 1.1}
 
 
 def tiering_of(cluster: Cluster) -> dict[str, object]:
@@ -163,18 +164,30 @@ class SmallDisks(Cluster):
         with urllib.request.urlopen(f"http://127.0.0.1:80{node}3/metrics") as metrics:
             return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (.*)$", metrics.read().decode(), re.MULTILINE)))
 
-    def replace(self, node: int) -> tuple[float, float]:
-        """Returns the bytes that the new replica has copied, and its memory."""
+    def memory(self, node: int) -> int:
+        status = Path(f"/proc/{self.processes[node].pid}/status").read_text()
+        return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) * 1024
+
+    def outlast_ids(self) -> None:
+        """Sends a trickle until the ids of the load have expired, and their memory is released."""
+        ends = time.monotonic() + readers.ID_WINDOW_S + 60
+        while time.monotonic() < ends:
+            run(self.binary, "send", "--topic", "trickle", "--body", "x")
+            time.sleep(1)
+
+    def replace(self, node: int) -> dict[str, float]:
+        """Returns what a replacement costs, and the memory of the brokers before it."""
+        used = [self.memory(each) for each in self.nodes]
+        step(f"  the nodes use {[each // MIB for each in used]} MiB of memory")
         self.wipe(node)
         self.start()
         self.lead(node)
         files = [path for path in (WORK / f"data-{node}").rglob("*") if path.parent.name != "log" and path.is_file()]
         copied = self.metric(node, "ledgermq_commitlog_written_bytes_total")
         copied += sum({(found := path.stat()).st_ino: found.st_size for path in files if path.exists()}.values())
-        status = Path(f"/proc/{self.processes[node].pid}/status").read_text()
-        memory = int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) * 1024
+        memory = self.memory(node)
         step(f"  node {node} copied {copied / MIB:.0f} MiB, and uses {memory / MIB:.0f} MiB of memory")
-        return copied, memory
+        return {"copied bytes": copied, "memory of a new replica": memory, "memory of a broker": max(used)}
 
     def read_everything(self, name: str, node: int, count: int) -> None:
         port = 10_000 + 1_000 * node
@@ -202,21 +215,21 @@ def history(binary: Path, server: str) -> None:
     cluster = SmallDisks(binary, store.endpoint)
     cluster.start()
     run(binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
+    run(binary, "admin", "topic", "create", "trickle")
     run(binary, "mqtt", "bind", readers.TOPIC)
     for name in ["failover", "replaced", "recovered", "restored"]:
         readers.subscribe(11_883, name)
 
-    costs = []
+    # In a shorter history, the first replica does not have a whole window to copy.
+    costs, is_measured = [], options.mib >= 10 * DISK_MIB
     for numbers in [range(count // 10), range(count // 10, count)]:
         readers.send(10_911 + 1_000 * cluster.leader(), numbers)
         step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
+        if is_measured:
+            cluster.outlast_ids()
         costs.append(cluster.replace(3))
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))
-    # Before that, the first replica did not have a whole window to copy.
-    if options.mib >= 10 * DISK_MIB:
-        check(costs[1][0] <= 1.5 * costs[0][0], "a replacement copies more as the history grows")
-        check(costs[1][1] <= 1.1 * costs[0][1], "the memory grows with the history")
 
     step("through the new replica")
     cluster.read_everything("replaced", 3, count)
@@ -246,6 +259,11 @@ def history(binary: Path, server: str) -> None:
     cluster.start()
     cluster.finish_copy(store)
     cluster.read_everything("restored", 1, count)
+
+    if is_measured:
+        growth = {name: costs[1][name] / first for name, first in costs[0].items()}
+        step(f"with ten times the history: {growth}")
+        check(all(growth[name] <= limit for name, limit in GROWTH_MAX.items()), f"the limits are {GROWTH_MAX}")
 
 
 def test() -> None:
