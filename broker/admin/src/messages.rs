@@ -13,7 +13,7 @@ use crate::kafka::partition_groups::positions;
 use crate::lookup::check_consumer_group;
 use crate::names::topic_name;
 use crate::paging::next_page;
-use crate::{Change, Cluster, Error, ErrorKind, Result};
+use crate::{Change, Cluster, Error, ErrorKind, Result, message_search};
 
 /// A broker group gets the operation twice if its leader changes, and consumers may have advanced in between. The
 /// reset id makes the second one a no-op. A client that retries the whole call chooses the id itself.
@@ -121,7 +121,10 @@ pub async fn query(
     let groups = match &request.by {
         Some(By::Place(place)) => vec![cluster.group(&place.group)?],
         Some(By::Record(record)) => vec![cluster.group(&record.group)?],
-        Some(_) => cluster.groups()?,
+        Some(By::MessageId(_) | By::Key(_)) => {
+            return message_search::page(cluster, &cluster.groups()?, &request).await;
+        }
+        Some(By::StoredWithin(_)) => cluster.groups()?,
         None => return Err(Error::invalid_argument("by: specify a message id, key, position or time")),
     };
     let operation = |from| Operation::QueryMessages(wire::QueryMessagesRequest { from, ..request.clone() });

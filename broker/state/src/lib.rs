@@ -198,7 +198,7 @@ pub use storage::kept::origins::Origins;
 pub use storage::kept::store::KeptStore;
 pub use storage::opened_batch::{OpenedBatch, PlaceId};
 pub use storage::reads::{Isolation, QueueBounds, QueueRead, Visibility};
-pub use storage::search::{FoundRecord, RecordAt};
+pub use storage::search::{FoundRecord, RecordAt, SearchScope};
 pub use timers::delayed::FIRED_PER_ENTRY_MAX;
 pub use timers::queries::{PendingTimer, TimerState};
 pub use transactions::conflicts::{ConflictListing, Resolution, TransactionConflict};

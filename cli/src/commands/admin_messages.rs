@@ -112,7 +112,7 @@ pub async fn run(admin: &Admin, command: MessageCommand) -> anyhow::Result<(Stri
 }
 
 async fn query(admin: &Admin, topic: String, by: By, max: usize) -> anyhow::Result<(String, Value)> {
-    let mut messages = Vec::new();
+    let (mut messages, mut places) = (Vec::new(), std::collections::HashSet::new());
     let mut from = None;
     loop {
         let request = wire::QueryMessagesRequest {
@@ -121,8 +121,18 @@ async fn query(admin: &Admin, topic: String, by: By, max: usize) -> anyhow::Resu
             from: from.take(),
             ..wire::QueryMessagesRequest::default()
         };
-        let page = admin.query_messages(request).await?;
-        messages.extend(page.messages);
+        let page = match admin.query_messages(request).await {
+            Err(error) if !messages.is_empty() => {
+                output::note(as_table(&messages));
+                return Err(error)
+                    .context("the search did not finish, so there may be more matches than these");
+            }
+            page => page?,
+        };
+        // A message that is evicted during the search comes twice.
+        messages.extend(page.messages.into_iter().filter(|message| {
+            places.insert((message.group.clone(), message.physical_offset, message.queue, message.offset))
+        }));
         from = page.next;
         if from.is_none() || messages.len() >= max {
             break;

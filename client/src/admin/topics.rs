@@ -280,9 +280,12 @@ impl Topics {
     async fn find(&self, topic: &str, by: By, limit: usize) -> Result<Vec<StoredMessage>> {
         let (topic, by) = (topic.to_owned(), Some(by));
         let mut request = wire::QueryMessagesRequest { topic, by, with_body: true, ..Default::default() };
-        let mut found = Vec::new();
+        let (mut found, mut places) = (Vec::new(), std::collections::HashSet::new());
         while found.len() < limit {
             let mut page = request!(self.0, "query messages", query_messages, request)?;
+            // A message that is evicted during the search comes twice.
+            page.messages
+                .retain(|of| places.insert((of.group.clone(), of.physical_offset, of.queue, of.offset)));
             for message in &mut page.messages {
                 ledgermq_common::body::decode(
                     &mut message.body,

@@ -188,6 +188,10 @@ async fn first_message(
         max_searched: 1,
         ..Default::default()
     };
-    let step: wire::ScannedBodies = cluster.operate(group, Operation::ScanBodies(scan)).await?;
+    let step: wire::ScannedBodies = match cluster.operate(group, Operation::ScanBodies(scan)).await {
+        // A message that cannot be read is a reason to skip it.
+        Err(error) if error.kind == ErrorKind::Internal => return Ok(lag.offset),
+        step => step?,
+    };
     Ok(step.first.filter(|first| first.queue == lag.queue).map_or(lag.offset, |first| first.offset))
 }

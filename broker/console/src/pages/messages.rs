@@ -1,6 +1,6 @@
 //! Searching the messages of a topic, and following it live. Neither consumes a message.
 
-use ledgermq_admin::BODY_START_BYTES;
+use ledgermq_admin::{BODY_START_BYTES, CURSOR_BY_GROUP};
 use ledgermq_edge::policy::users::Intent;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_proto::admin::{self as wire, QueriedMessage};
@@ -126,10 +126,11 @@ pub async fn find(page: &Page, topic: &str, by: By, with_body: bool) -> Gathered
             By::Place(place) => By::Place(wire::Place { group: from.group.clone(), ..place }),
             other => other,
         };
+        let flag = if matches!(by, By::MessageId(_) | By::Key(_)) { CURSOR_BY_GROUP } else { 0 };
         let request = wire::QueryMessagesRequest {
             topic: topic.to_owned(),
             by: Some(by),
-            from: Some(from),
+            from: Some(wire::Cursor { offset: from.offset | flag, ..from }),
             max: ROWS,
             with_body,
         };

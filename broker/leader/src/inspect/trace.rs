@@ -21,12 +21,12 @@ mod story;
 
 use std::sync::Arc;
 
-use ledgermq_common::LogIndex;
+use ledgermq_common::{LogIndex, PhysicalOffset};
 use ledgermq_edge::request::{Code, NotExecuted, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_raft_store::Group;
 use ledgermq_raft_store::store::ReadError;
-use ledgermq_state::{BrokerState, ClientHash, Command, FoundRecord};
+use ledgermq_state::{BrokerState, ClientHash, Command, FoundRecord, is_evicted};
 
 use self::story::Story;
 use super::Inspector;
@@ -199,7 +199,8 @@ fn facts(kernel: &Kernel, topic: &ledgermq_state::TopicView, state: &wire::Trace
     tell("queue", state.queue.to_string());
     let offset = state.offset.map_or_else(|| "not in its queue".to_owned(), |offset| offset.to_string());
     tell("offset", offset);
-    if let Some(record) = state.records.last() {
+    // No client can use an address in an object.
+    if let Some(record) = state.records.last().filter(|record| !is_evicted(PhysicalOffset(**record))) {
         tell("stored at physical offset", record.to_string());
     }
     let retention = kernel.state.topic_retention(topic.id, kernel.retention().retention_ms);

@@ -17,26 +17,33 @@ pub(crate) fn former_place(
     stored: &StoredMessage,
 ) -> Option<FormerPlace> {
     let state = &kernel.state;
-    let (identity, due) =
-        (state.identity_of(record.physical), stored.properties.deliver_at_ms.map(UnixMillis));
-    let is_half = stored.message_type == MessageType::Transaction;
-    let was_never_visible = match stored.message_type {
-        MessageType::Transaction => matches!(
-            state.transaction(identity, MessageIdHash::of(stored.id.as_bytes())),
-            Some(TransactionState::Open(_) | TransactionState::Decided { decision: Decision::Rollback, .. })
-        ),
-        _ => due.is_some_and(|due| {
-            matches!(state.timer(due, identity), TimerState::Pending { .. } | TimerState::Recalled)
-        }),
-    };
-    if was_never_visible {
+    if was_never_visible(kernel, record, stored) {
         return None;
     }
+    let due = stored.properties.deliver_at_ms.map(UnixMillis);
+    let is_half = stored.message_type == MessageType::Transaction;
     let queue = match &stored.properties.lite_topic {
         Some(name) if stored.message_type == MessageType::Lite => state.lite_queue(stored.topic, name)?,
         _ => stored.queue,
     };
     state.former_place(stored.topic, queue, record.address(), due.or(is_half.then_some(UnixMillis(0))))
+}
+
+/// Whether it waits for its time or its commit, or was recalled or rolled back.
+pub(super) fn was_never_visible(kernel: &Kernel, record: FoundRecord, stored: &StoredMessage) -> bool {
+    let (state, identity) = (&kernel.state, kernel.state.identity_of(record.physical));
+    match stored.message_type {
+        MessageType::Transaction => matches!(
+            state.transaction(identity, MessageIdHash::of(stored.id.as_bytes())),
+            Some(TransactionState::Open(_) | TransactionState::Decided { decision: Decision::Rollback, .. })
+        ),
+        _ => stored.properties.deliver_at_ms.is_some_and(|due| {
+            matches!(
+                state.timer(UnixMillis(due), identity),
+                TimerState::Pending { .. } | TimerState::Recalled
+            )
+        }),
+    }
 }
 
 /// Why a message was deleted; `None` if that cannot be told.

@@ -6,16 +6,17 @@ use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::{DEAD_LETTER_TOPIC_PREFIX, RETRY_TOPIC_PREFIX};
 use ledgermq_common::remoting_fields::RemotingFields;
 use ledgermq_common::{PhysicalOffset, QueueId, QueueOffset};
+use ledgermq_edge::request::wire::found::CURSOR_IN_BUCKET;
 use ledgermq_edge::request::{Code, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::queried_message::Origin;
 use ledgermq_proto::admin::query_messages_request::By;
 use ledgermq_state::{
     DeadLetterReason, FoundRecord, InBatch, IndexEntry, MessageType, PlaceId, RecordAt, SearchKey,
-    StoredMessage, TopicId, TopicView, UNPAGED_SECTIONS_MAX, is_evicted,
+    SearchScope, StoredMessage, TopicId, TopicView, UNPAGED_SECTIONS_MAX, is_evicted,
 };
 
-use super::ends::former_place;
+use super::ends::{former_place, was_never_visible};
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
 use crate::kernel::records::{is_batch, open_batch, origin_of, read_record, record_with};
@@ -96,15 +97,25 @@ impl Page<'_> {
     }
 
     /// Returns the cursor of the next page. The references of a retry or dead-letter topic are not in the key index,
-    /// and follow the messages that are.
+    /// and follow the local messages that are. The evicted ones come last, and begin a page.
     fn search(&mut self, topic: &TopicView, key: SearchKey<'_>, cursor: u64) -> Result<Option<u64>, Refused> {
-        if cursor & CURSOR_IN_REFERENCES != 0 {
-            return self.search_references(topic, key, QueueOffset(cursor & !CURSOR_IN_REFERENCES));
+        // Such an id is looked up at once, wherever its message is.
+        let is_named = named_place(self.kernel, topic.id, key).is_some();
+        if cursor & CURSOR_IN_BUCKET != 0 && is_named {
+            return Ok(None);
         }
-        match self.search_index(topic, key, cursor)? {
-            None if holds_references(topic) => self.search_references(topic, key, QueueOffset(0)),
-            next => Ok(next),
+        if cursor & CURSOR_IN_BUCKET != 0 {
+            let next = self.search_index(topic, key, SearchScope::Bucket, cursor & !CURSOR_IN_BUCKET)?;
+            return Ok(next.map(|next| next | CURSOR_IN_BUCKET));
         }
+        let next = match cursor & CURSOR_IN_REFERENCES {
+            0 => match self.search_index(topic, key, SearchScope::Local, cursor)? {
+                None if holds_references(topic) => self.search_references(topic, key, QueueOffset(0))?,
+                next => next,
+            },
+            _ => self.search_references(topic, key, QueueOffset(cursor & !CURSOR_IN_REFERENCES))?,
+        };
+        Ok(next.or_else(|| (!is_named && self.kernel.state.is_tiered(topic.id)).then_some(CURSOR_IN_BUCKET)))
     }
 
     fn search_references(
@@ -118,7 +129,7 @@ impl Page<'_> {
             if self.is_full() || examined == REFERENCES_PER_PAGE_MAX {
                 return Ok(Some(CURSOR_IN_REFERENCES | offset.get()));
             }
-            let stored = read_record(self.kernel, entry)?;
+            let stored = self.read_in_order(entry)?;
             if let Some(stored) = stored.filter(|stored| stored.dead_letter.is_some() && has_key(stored, key))
             {
                 self.push(stored, Found::at(topic, QueueId(0), (offset, entry)));
@@ -132,6 +143,7 @@ impl Page<'_> {
         &mut self,
         topic: &TopicView,
         key: SearchKey<'_>,
+        scope: SearchScope,
         from: u64,
     ) -> Result<Option<u64>, Refused> {
         let (kernel, mut from) = (self.kernel, PhysicalOffset(from));
@@ -140,7 +152,7 @@ impl Page<'_> {
             let records_max = if round == 0 || self.is_full() { self.max } else { RECORDS_PER_PAGE_MAX };
             let (records, until) = match named_place(kernel, topic.id, key) {
                 Some(record) => (vec![record], None),
-                None => kernel.state.search_by_origin(topic.id, key, from, records_max),
+                None => kernel.state.search_by_origin(topic.id, key, scope, from, records_max),
             };
             // One pass requests all downloads, where reading them in order would request one.
             for record in records.iter().filter(|record| is_evicted(record.physical)) {
@@ -168,6 +180,12 @@ impl Page<'_> {
                     continue;
                 }
                 let (queue, place) = (stored.queue, place_of(kernel, record, &stored));
+                // A kept file has a message for a while after its eviction.
+                let evicted_end = kernel.state.evicted_end(topic.id, kernel.state.queue_of(&stored));
+                if !is_evicted(record.physical) && place.is_some_and(|(offset, _)| offset.get() < evicted_end)
+                {
+                    continue;
+                }
                 if place.is_some() || !has_left(kernel, record, &stored) {
                     self.push(stored, Found { topic: &topic.name, queue, place });
                     shown = Some(origin);
@@ -229,7 +247,7 @@ impl Page<'_> {
                     if self.is_full() {
                         return Ok(Some((queue << CURSOR_OFFSET_BITS) | offset.get()));
                     }
-                    if let Some(stored) = read_record(self.kernel, entry)? {
+                    if let Some(stored) = self.read_in_order(entry)? {
                         self.push(stored, Found::at(topic, id, (offset, entry)));
                     }
                 }
@@ -239,6 +257,12 @@ impl Page<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Reads ahead in an evicted queue.
+    fn read_in_order(&self, entry: IndexEntry) -> Result<Option<StoredMessage>, Refused> {
+        self.kernel.state.is_ready(entry.physical, entry.record_bytes);
+        read_record(self.kernel, entry)
     }
 
     fn push(&mut self, mut stored: StoredMessage, at: Found<'_>) {
@@ -335,7 +359,12 @@ fn has_left(kernel: &Kernel, record: FoundRecord, stored: &StoredMessage) -> boo
     let is_former_copy = state.is_relocated(stored.topic)
         && (visible_after(stored).is_none()
             || state.place_of_expired(stored.topic, stored.queue, record.address()).is_some());
-    is_former_copy || former_place(kernel, record, stored).is_some()
+    // Messages that became visible late are out of order in the index, which so cannot tell where they were.
+    let was_evicted = || {
+        state.evicted_end(stored.topic, state.queue_of(stored)) > 0
+            && !was_never_visible(kernel, record, stored)
+    };
+    is_former_copy || was_evicted() || former_place(kernel, record, stored).is_some()
 }
 
 /// The records that may have a message with this id or key, in the order of the log from `from` on. An id that names

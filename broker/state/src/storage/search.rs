@@ -64,6 +64,14 @@ impl From<IndexEntry> for FoundRecord {
     }
 }
 
+/// The messages that a search covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SearchScope {
+    /// Those on the disk, and those that are returning to it.
+    Local,
+    Bucket,
+}
+
 /// What lies at a physical offset.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RecordAt {
@@ -219,23 +227,24 @@ impl<S: HasStorage> State<S> {
             .collect()
     }
 
-    /// Records that may have a message with this id or key whose origin is `from` or later, wherever they are. They
+    /// Records that may have a message with this id or key whose origin is `from` or later, within the scope. They
     /// have all such messages below the offset that it also returns; all that there are, if it returns none.
     pub fn search_by_origin(
         &self,
         topic: TopicId,
         key: SearchKey<'_>,
+        scope: SearchScope,
         from: PhysicalOffset,
         max: usize,
     ) -> (Vec<FoundRecord>, Option<PhysicalOffset>) {
-        let hashes = key.hashes(topic);
+        let (hashes, is_local) = (key.hashes(topic), scope == SearchScope::Local);
         // `from` may be the address of a message inside a batch record.
         let first = self.batch_at(from).filter(|_| !is_kept(from)).map_or(from, |batch| batch.physical);
-        let logged = self.find_hashes(&hashes, first, max + 1);
+        let logged = if is_local { self.find_hashes(&hashes, first, max + 1) } else { Vec::new() };
         let mut until = logged.get(max).map(|next| next.physical.max(PhysicalOffset(from.get() + 1)));
         // Messages move in this direction, so none is missed at both of its places.
-        let kept = self.kept_files().search(topic, &hashes[2..]);
-        let (evicted, evicted_until) = self.search_evicted_from(topic, &hashes[2..], from);
+        let (evicted, evicted_until) = self.search_evicted_from(topic, &hashes[2..], scope, from);
+        let kept = if is_local { self.kept_files().search(topic, &hashes[2..]) } else { Vec::new() };
         let mut kept = Vec::from_iter(kept.into_iter().chain(evicted).filter_map(|entry| {
             // Whoever reads the record reports damage.
             let origins = self.kept_origins(entry.physical).ok().flatten();

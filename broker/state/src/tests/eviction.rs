@@ -14,6 +14,7 @@ use super::compaction::{Bed, HOUR_MS, SEGMENT};
 use super::record_batches::{Pair, pair};
 use super::*;
 use crate::command::{EvictQueues, ExpiryCause, ForgetObjects, MoveObjects, ReserveObjects, ReturnObjects};
+use crate::{SearchScope, is_evicted};
 
 const QUEUE: QueueId = QueueId(0);
 
@@ -163,8 +164,14 @@ impl Tiered {
             let origin = replica.origin_of(*entry);
             let place = state.place_of_record(topic, QUEUE, state.current_address(origin), None);
             assert_eq!(place.map(|(at, _)| at.get()), Some(*offset), "by the origin {origin}");
-            let (found, _) =
-                state.search_by_origin(topic, SearchKey::Key(key.as_ref().expect("a key")), origin, 100);
+            let scope = if is_evicted(entry.physical) { SearchScope::Bucket } else { SearchScope::Local };
+            let (found, _) = state.search_by_origin(
+                topic,
+                SearchKey::Key(key.as_ref().expect("a key")),
+                scope,
+                origin,
+                100,
+            );
             assert!(found.iter().any(|record| record.physical == entry.physical), "{key:?} is not found");
         }
     }

@@ -10,6 +10,8 @@ use crate::request::wire::protobuf::{read_delivered, write_delivered};
 pub const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 /// Likewise for parked half messages.
 pub const PARKED_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
+/// Marks the cursor of a search by id or key that has left the local messages for the evicted ones.
+pub const CURSOR_IN_BUCKET: u64 = 1 << 61;
 
 pub fn write(delivered: Delivered) -> FoundMessage {
     FoundMessage {

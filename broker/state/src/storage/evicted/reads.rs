@@ -251,7 +251,11 @@ impl<S: HasStorage> State<S> {
         let of = sections.iter().find(|of| range.start < of.section.start() + of.section.bytes());
         let named = of.filter(|of| of.section.start() < range.end).and_then(|of| {
             let (Range { start, end }, topic) = (of.offsets(), &applied.kernel().topics.get(&of.topic)?.name);
-            Some(format!("offsets {start} to {} of queue {} of topic {topic}", end - 1, of.queue))
+            let queue = match applied.kernel().lite.topics.get(&of.queue()) {
+                Some(lite) => format!("lite topic {}", lite.name),
+                None => format!("queue {}", of.queue),
+            };
+            Some(format!("offsets {start} to {} of {queue} of topic {topic}", end - 1))
         });
         named.unwrap_or_else(|| format!("the index of {} queues", sections.len()))
     }

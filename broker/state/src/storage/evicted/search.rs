@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ledgermq_common::PhysicalOffset;
 use ledgermq_common::clock::UnixMillis;
 
-use super::object::{EvictedObject, EvictedSection};
+use super::object::{EvictedObject, EvictedSection, ObjectStatus};
 use super::{keys_of, queues_of};
 use crate::index::consume_queue::span::Span;
 use crate::kernel::key_index::{KeyEntry, SearchKey};
@@ -18,6 +18,7 @@ use crate::storage::HasStorage;
 use crate::storage::kept::QueueRef;
 use crate::storage::kept::file::{Content, KeptError};
 use crate::storage::kept::origins::find_origin;
+use crate::storage::search::SearchScope;
 
 /// Sections whose pages are downloaded together.
 const BATCH_SECTIONS: usize = 64;
@@ -107,9 +108,15 @@ impl<S: HasStorage> State<S> {
         &self,
         topic: TopicId,
         hashes: &[u64],
+        scope: SearchScope,
         from: PhysicalOffset,
     ) -> (Vec<KeyEntry>, Option<PhysicalOffset>) {
+        let is_local = scope == SearchScope::Local;
+        if is_local && self.applied_state().storage().evicted.first_returning().is_none() {
+            return (Vec::new(), None);
+        }
         let mut sections = self.sections_of(topic, |of| of.origins_end > from);
+        sections.retain(|(object, _)| !is_local || object.status == ObjectStatus::Returning);
         sections.sort_by_key(|(_, of)| of.least_origin);
         let end = sections.partition_point(|(_, of)| of.least_origin <= from) + BATCH_SECTIONS;
         let until = sections.get(end).map(|(_, next)| next.least_origin);

@@ -1,5 +1,7 @@
 //! Messages that only a bucket has. A directory is the bucket here; `operations/deployment/tiering.py` uses MinIO.
 
+mod local_first;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,7 +14,9 @@ use ledgermq_common::{ConsumerGroupName, GroupName, PhysicalOffset, QueueId};
 use ledgermq_edge::request::CallContext;
 use ledgermq_edge::request::consumption::SendBack;
 use ledgermq_kafka::ErrorCode;
-use ledgermq_proto::rocketmq::{Code, Message, QueryOffsetPolicy};
+use ledgermq_proto::admin::QueryMessagesRequest;
+use ledgermq_proto::admin::query_messages_request::By;
+use ledgermq_proto::rocketmq::{Code, Message, MessageType, QueryOffsetPolicy, SystemProperties};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -366,11 +370,9 @@ fn an_altered_or_missing_object_is_an_error_that_names_its_messages() {
     let object = files(&bed.bucket(), "objects").remove(0);
     let intact = std::fs::read(&object).expect("an object");
     let error_of = |bed: &Bed| {
-        let request = ledgermq_proto::admin::QueryMessagesRequest {
+        let request = QueryMessagesRequest {
             topic: TOPIC.to_owned(),
-            by: Some(ledgermq_proto::admin::query_messages_request::By::Place(
-                ledgermq_proto::admin::Place { group: "g".to_owned(), ..Default::default() },
-            )),
+            by: Some(By::Place(ledgermq_proto::admin::Place { group: "g".to_owned(), ..Default::default() })),
             ..Default::default()
         };
         let query =
@@ -418,6 +420,41 @@ fn objects_are_deleted_after_their_messages_unless_another_history_claims_them()
     std::fs::remove_file(claim).expect("released");
     eventually("the deletion", || (files(&bed.bucket(), "objects").len() == 1).then_some(()));
     assert_eq!(bed.pull("other", 0), (Code::Ok, kept));
+}
+
+#[test]
+fn no_object_is_deleted_between_the_claims_of_a_clone_that_checks_less_often() {
+    let (bed, _) = Bed::with_history(1, |_| {});
+    let claim = eventually("the leader's claim", || files(&bed.bucket(), "claims").pop());
+    let written = std::time::Instant::now();
+    std::fs::write(claim.with_file_name("leader-1-1-1500"), "").expect("a claim");
+    bed.runtime.block_on(purge(&bed.cluster, 0, TOPIC));
+    eventually("the deletion", || files(&bed.bucket(), "objects").is_empty().then_some(()));
+    assert!(written.elapsed() >= 3 * Duration::from_millis(1_500));
+}
+
+#[test]
+fn a_restore_fails_if_an_object_is_missing_and_accepts_a_replica_of_the_bucket() {
+    let (mut bed, sent) = Bed::with_history(1, |config| config.tiering.partial_backups = true);
+    let (backup, replica) = (bed.directory.path().join("backup"), bed.directory.path().join("replica"));
+    bed.runtime.block_on(back_up(bed.leader(), &["g"], &backup, |_| {})).expect("a backup");
+    bed.cluster.nodes[0].shut_down();
+    let (object, aside) = (files(&bed.bucket(), "objects").remove(0), bed.directory.path().join("aside"));
+    std::fs::rename(&object, &aside).expect("moved");
+
+    let (mut config, from) = (bed.cluster.nodes[0].config.clone(), Store::directory(&backup));
+    config.storage.data_dir = bed.directory.path().join("restored");
+    let attempt = |allows| bed.runtime.block_on(restore::restore(&config, &from, Default::default(), allows));
+    let name = object.file_name().expect("a name").display().to_string();
+    let error = attempt(false).expect_err("an incomplete restore").to_string();
+    assert!(error.contains(&format!("{name} is missing")) && error.contains("--allow-incomplete"), "{error}");
+    let allowed = attempt(true).expect("continued").remove(0);
+    assert!(allowed.lacking_objects.is_some_and(|why| why.contains(&name)));
+
+    std::fs::rename(aside, object).and_then(|()| std::fs::rename(bed.bucket(), &replica)).expect("moved");
+    bed.cluster.nodes[0].start();
+    bed.restore(&backup, |config| config.tiering.url = replica.display().to_string());
+    assert_eq!(read(bed.leader(), TOPIC), sent);
 }
 
 #[test]
