@@ -88,6 +88,24 @@ async fn a_line_that_cannot_be_sent_is_named_after_those_before_it_are_stored() 
 }
 
 #[tokio::test]
+async fn a_purge_through_an_offset_keeps_the_later_messages() {
+    let (shell, _cluster) = start(|_| {}).await;
+    shell.run("topic create orders --queues 1");
+    for body in ["a", "b", "c"] {
+        shell.run(&format!("send --topic orders --body {body}"));
+    }
+    for (options, why) in
+        [("--through 1", "needs --queue"), ("--partition 0 --through 3", "end before offset 3")]
+    {
+        let ended = shell.pipe(b"", &format!("topic purge orders {options}"));
+        assert!(!ended.is_success && ended.errors.contains(why), "{ended:?}");
+    }
+    assert!(shell.run("topic purge orders --partition 0 --through 1").contains("deleted 2 messages"));
+    assert!(shell.run("topic purge orders --partition 0 --through 0").contains("deleted 0 messages"));
+    assert_eq!(shell.run("tail orders --no-follow --from oldest"), "c\n");
+}
+
+#[tokio::test]
 async fn tail_selects_by_offset_and_filter_and_decodes() {
     let (shell, _cluster) = start(|_| {}).await;
     shell.run("topic create orders --queues 1");

@@ -287,7 +287,8 @@ pub(super) async fn find_missing(
     let Some(first) = missing.first() else { return Ok(()) };
     Err(format!(
         "{} objects in {location}/{OBJECTS} are missing or have a wrong size. The first is {}, which begins with {}; put \
-         it back from a version or a replica of the bucket, or give its messages up with `ledgermq admin topic purge`",
+         it back from a version or a replica of the bucket, or give up its messages and all older ones of their queues \
+         with `ledgermq admin topic purge --queue GROUP:QUEUE --through OFFSET`",
         missing.len(),
         first.name(),
         kernel.state.describe_evicted(first, 0..first.bytes)
