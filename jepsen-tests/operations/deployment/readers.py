@@ -17,9 +17,6 @@ from sandbox import WITHIN_S, check
 
 TOPIC, QUEUES, BODY_BYTES = "orders", 4, 1024
 IN_FLIGHT = 256
-# A broker keeps the ids of this period in memory and on its disk, so they grow with the rate and not with the history.
-ID_WINDOW_S = 600
-FULL_DISK_PAUSE_S = 0.002
 SEND, PULL, FLOW_CONTROL = 10, 11, (2, 14, 215)
 BODY = re.compile(rb"<([0-9a-f]{8})(?:\1){126}------>")
 
@@ -83,8 +80,7 @@ def send(port: int, numbers: range) -> None:
         if header["code"] == 0:
             in_flight, stored_at = in_flight - 1, time.monotonic()
         else:
-            check(header["code"] in FLOW_CONTROL and time.monotonic() < stored_at + ID_WINDOW_S + WITHIN_S, header)
-            time.sleep(FULL_DISK_PAUSE_S)
+            check(header["code"] in FLOW_CONTROL and time.monotonic() < stored_at + WITHIN_S, header)
             request(header["opaque"])
 
 

@@ -29,6 +29,10 @@ TIERED = [
 ]
 BODY_BYTES = MIB // 4
 DISK_MIB = 224
+# A broker keeps the ids of this period in memory and on its disk, so they grow with the rate and not with the history.
+ID_WINDOW_S = 600
+# The ids of more messages would fill the disk.
+BURST_MESSAGES_MAX = 2_100_000
 GROWTH_MAX = {"copied bytes": 1.5, "memory of a new replica": 1.1, "memory of a broker": 1.1}
 
 
@@ -89,6 +93,7 @@ def faults(binary: Path, server: str) -> None:
     check("recent" in run(binary, "receive", "--topic=local", "--group=waiting", "--count=1"), "a local read failed")
     status, output, errors = sandbox.attempt(binary, "receive", "--topic=orders", "--group=waiting", "--count=1", "--wait=3s")
     check(status != 0 and not output, f"an evicted queue looks empty:\n{output}{errors}")
+    rejected(binary, "admin", "message", "get", "orders", "--at", "group-1:0:0", because="cannot be read from the bucket")
     cluster.finds("evicted_unreadable", "did not respond")
     proxy.heal()
     restart(cluster)
@@ -170,7 +175,7 @@ class SmallDisks(Cluster):
 
     def outlast_ids(self) -> None:
         """Sends a trickle until the ids of the load have expired, and their memory is released."""
-        ends = time.monotonic() + readers.ID_WINDOW_S + 60
+        ends = time.monotonic() + ID_WINDOW_S + 60
         while time.monotonic() < ends:
             run(self.binary, "send", "--topic", "trickle", "--body", "x")
             time.sleep(1)
@@ -223,10 +228,12 @@ def history(binary: Path, server: str) -> None:
     # In a shorter history, the first replica does not have a whole window to copy.
     costs, is_measured = [], options.mib >= 10 * DISK_MIB
     for numbers in [range(count // 10), range(count // 10, count)]:
-        readers.send(10_911 + 1_000 * cluster.leader(), numbers)
-        step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
-        if is_measured:
-            cluster.outlast_ids()
+        for first in range(0, len(numbers), BURST_MESSAGES_MAX):
+            burst = numbers[first : first + BURST_MESSAGES_MAX]
+            readers.send(10_911 + 1_000 * cluster.leader(), burst)
+            step(f"{burst.stop} messages are stored on disks of {DISK_MIB} MiB")
+            if is_measured:
+                cluster.outlast_ids()
         costs.append(cluster.replace(3))
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))

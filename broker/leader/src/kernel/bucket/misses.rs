@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use ledgermq_common::limits::DEADLINE_MARGIN_MS;
 use ledgermq_edge::request::{Code, Refused};
 use ledgermq_state::ObjectRef;
 use parking_lot::Mutex;
@@ -34,8 +35,8 @@ use crate::kernel::Kernel;
 const PINNED_BLOCKS_MAX: usize = 4_096;
 /// How long a background task waits for the bucket.
 const BACKGROUND_WAIT: Duration = Duration::from_secs(2);
-/// The time that the error needs to reach the client.
-const ANSWER_MARGIN: Duration = Duration::from_millis(200);
+/// The error must reach the client's node before that stops waiting for the leader.
+const ANSWER_MARGIN: Duration = Duration::from_millis(DEADLINE_MARGIN_MS + 200);
 
 tokio::task_local! {
     static READS: Option<Arc<Mutex<Reads>>>;
