@@ -1,14 +1,18 @@
-//! Pages of a search by id or key. The local messages of all broker groups come first and the evicted ones last, so a
+//! Searches by id or key. The local messages of all broker groups come first and the evicted ones last, so a
 //! recent message is found however long the history is, and whether or not the bucket responds.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use ledgermq_common::GroupName;
 use ledgermq_edge::request::wire::found::CURSOR_IN_BUCKET;
 use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::group_operation::Operation;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use crate::cluster::FromOutcome;
 use crate::paging::next_page;
 use crate::{Cluster, Result};
 
@@ -18,6 +22,32 @@ const BUCKET_IS_DUE: u64 = 1 << 60;
 pub const CURSOR_BY_GROUP: u64 = 1 << 59;
 /// For so long, a call goes on through evicted messages that have no match.
 const EMPTY_PAGES_TIME: Duration = Duration::from_secs(1);
+/// Once a broker group has found a message, the others get this much longer.
+const OTHERS_TIME: Duration = Duration::from_secs(1);
+
+/// Asks all broker groups about one message, and returns their results in order. Those that lack it search the bucket,
+/// so their failures and delays count only if no other has it.
+pub(crate) async fn ask_all<T: FromOutcome>(
+    cluster: &Cluster,
+    groups: &[GroupName],
+    operation: Operation,
+    is_found: fn(&T) -> bool,
+) -> Result<Vec<T>> {
+    let ask = |index: usize| {
+        let call = cluster.operate::<T>(&groups[index], operation.clone());
+        async move { (index, call.await) }
+    };
+    let mut calls = FuturesUnordered::from_iter((0..groups.len()).map(ask));
+    let (mut results, mut ends) = (BTreeMap::new(), None);
+    while let Some((index, result)) = match ends {
+        Some(ends) => timeout_at(ends, calls.next()).await.unwrap_or_default(),
+        None => calls.next().await,
+    } {
+        ends = ends.or_else(|| result.as_ref().is_ok_and(is_found).then(|| Instant::now() + OTHERS_TIME));
+        results.insert(index, result);
+    }
+    results.into_values().filter(|result| ends.is_none() || result.is_ok()).collect()
+}
 
 pub(crate) async fn page(
     cluster: &Cluster,

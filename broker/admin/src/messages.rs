@@ -132,10 +132,9 @@ pub async fn query(
 }
 
 pub async fn why(cluster: &Cluster, request: wire::WhyRequest) -> Result<wire::WhyResponse> {
-    let mut parts: Vec<wire::WhyPart> = Vec::new();
-    for group in cluster.groups()? {
-        parts.push(cluster.operate(&group, Operation::Why(request.clone())).await?);
-    }
+    let (groups, operation) = (cluster.groups()?, Operation::Why(request.clone()));
+    let mut parts =
+        message_search::ask_all(cluster, &groups, operation, |part: &wire::WhyPart| part.found).await?;
     if let Some(part) = parts.iter_mut().find(|part| part.found) {
         positions::why(cluster, &request, part).await?;
     }
@@ -155,12 +154,12 @@ pub async fn trace(
         Some(from) => vec![cluster.group(&from.group)?],
         None => cluster.groups()?,
     };
-    for group in groups {
-        let page: wire::TraceMessageResponse =
-            cluster.operate(&group, Operation::TraceMessage(request.clone())).await?;
-        if page.found {
-            return Ok(page);
-        }
+    let (operation, is_found) =
+        (Operation::TraceMessage(request.clone()), |page: &wire::TraceMessageResponse| page.found);
+    if let Some(page) =
+        message_search::ask_all(cluster, &groups, operation, is_found).await?.into_iter().find(is_found)
+    {
+        return Ok(page);
     }
     Err(Error::not_found(format!(
         "message_id: message \"{}\" is not stored: it was never acknowledged, or its retention has expired",

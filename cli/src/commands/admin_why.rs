@@ -28,7 +28,7 @@ pub async fn why(
     let query = wire::QueryMessagesRequest { topic: topic.clone(), by, max: 2, ..Default::default() };
     let (explained, answer, matches) =
         tokio::join!(admin.explain_message(request.clone()), admin.why(request), admin.query_messages(query));
-    // Older releases have no explanation, and `Why` fails if any broker group is unavailable.
+    // Older releases have no explanation, and their `Why` fails if any broker group is unavailable.
     let explanation = explained.ok().and_then(|explained| explained.explanation);
     let explanation = explanation.filter(|explanation| explanation.code != MessageState::Unknown.code());
     let answer = match (answer, &explanation) {

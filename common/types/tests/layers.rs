@@ -20,7 +20,7 @@ const ADMIN: &str = "
     cluster
     cuts lookup group_settings
     paging
-    topics
+    message_search topics
     kafka mqtt
     consumer_groups messages nodes transactions
     audit group_config

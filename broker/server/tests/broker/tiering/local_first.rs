@@ -80,6 +80,11 @@ fn a_query_finds_the_local_messages_of_all_broker_groups_before_it_needs_the_buc
     found.sort();
     assert_eq!(found, new);
     assert!(error.expect("an incomplete search fails").contains("cannot be read from the bucket"));
+    for id in &new {
+        let why = format!("/v1/topics/{TOPIC}/messages/{id}/why?consumer_group=none");
+        let parts = admin(&bed.cluster.nodes[0], "GET", &why, &Value::Null)["parts"].to_string();
+        assert!(parts.contains(r#""found":true"#), "{parts}");
+    }
 
     bed.set_mounted(true);
     let mut found = eventually("the bucket", || {
