@@ -2,6 +2,7 @@
 //!
 //! | Module | What it holds |
 //! |---|---|
+//! | [`allocator`] | mimalloc, with a periodic release of free memory |
 //! | [`cluster`] | clusters of child processes |
 //! | `commands` | one file per subcommand |
 //! | `contexts` | the remembered clusters of this user |
@@ -10,6 +11,7 @@
 //! | `supervisor` | the word to systemd |
 //! | `table` | lists, at a terminal and in a pipe |
 
+pub mod allocator;
 mod commands;
 mod contexts;
 mod human;

@@ -1,9 +1,11 @@
 use std::process::ExitCode;
 
+use ledgermq::allocator::{Allocator, release_free_memory};
+
 /// A message passes some dozens of small allocations in the HTTP/2 and protobuf libraries; the C
 /// library's allocator took a fifth of a loaded broker's time.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// Makes the allocator return free memory to the kernel after ten seconds, unless `MIMALLOC_PURGE_DELAY` is set.
 ///
@@ -19,14 +21,6 @@ fn delay_memory_purging() {
     }
     // SAFETY: the call only stores a number in the allocator's options, and no other thread runs yet.
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
-}
-
-/// Returns the allocator's free memory to the kernel without that delay.
-fn release_free_memory() {
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
-    mi_collect(true);
 }
 
 /// Restricts a statically linked glibc to its built-in sources of host names, `/etc/hosts` and DNS.

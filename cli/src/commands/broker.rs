@@ -18,6 +18,7 @@ pub struct BrokerArgs {
 pub fn run(arguments: &BrokerArgs, matches: Option<&ArgMatches>) -> anyhow::Result<ExitCode> {
     let config: BrokerConfig = load_settings(&arguments.settings, matches, BROKER_ENV_PREFIX)?;
     ledgermq_common::crash::end_process_on_panic();
+    crate::allocator::keep_releasing()?;
     let supervisor = Arc::new(Supervisor::of_this_process());
     ledgermq_broker::run_from(config, arguments.settings.config.as_deref(), &|stage| match stage {
         Stage::Serving => {

@@ -175,7 +175,7 @@ class SmallDisks(Cluster):
 
     def outlast_ids(self) -> None:
         """Sends a trickle until the ids of the load have expired, and their memory is released."""
-        ends = time.monotonic() + ID_WINDOW_S + 60
+        ends = time.monotonic() + ID_WINDOW_S + 90
         while time.monotonic() < ends:
             run(self.binary, "send", "--topic", "trickle", "--body", "x")
             time.sleep(1)
