@@ -80,7 +80,7 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
     let config: BrokerConfig = if arguments.check && !bucket_args::is_bucket(&arguments.from) {
         BrokerConfig::default()
     } else {
-        load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?
+        load_config(&arguments)?
     };
     let from = arguments.bucket.open(&arguments.from, &config.archive)?.for_restore(&arguments.series);
     let (stop, stopped) = mpsc::channel();
@@ -88,7 +88,7 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
     let progress = std::thread::spawn(move || show_progress(&watched, &stopped));
     let result = if arguments.check {
         match check_live(&from) {
-            Ok(checked) => check_evicted(&arguments, &config, &from, checked).await,
+            Ok(checked) => check_evicted(&arguments, &from, checked).await,
             Err(error) => Err(error),
         }
     } else {
@@ -107,6 +107,16 @@ pub async fn run(arguments: RestoreArgs) -> anyhow::Result<ExitCode> {
     let (text, value) = result?;
     output::line(if arguments.json { value.to_string() } else { text })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Unless `[tiering]` has credentials, the bucket options apply to the evicted messages too.
+fn load_config(arguments: &RestoreArgs) -> anyhow::Result<BrokerConfig> {
+    let mut config: BrokerConfig = load_settings(&arguments.settings, None, BROKER_ENV_PREFIX)?;
+    let BucketAccess { endpoint, region, credentials, ca } = arguments.bucket.access(&config.archive);
+    if config.tiering.credentials.is_empty() && !credentials.is_empty() {
+        config.tiering = TieringSection { endpoint, region, credentials, ca, ..config.tiering };
+    }
+    Ok(config)
 }
 
 /// Writes to standard error until the sender is dropped.
@@ -204,7 +214,6 @@ fn check(from: &Store, backup: &Backup, ended: &[GroupBackup]) -> anyhow::Result
 
 async fn check_evicted(
     arguments: &RestoreArgs,
-    config: &BrokerConfig,
     from: &Store,
     (mut text, mut value, mut groups): Checked,
 ) -> anyhow::Result<(String, Value)> {
@@ -214,14 +223,11 @@ async fn check_evicted(
         return Ok((text, value));
     }
     output::note(format_args!("checking {count} objects with {} of evicted messages", HumanBytes(bytes)));
+    let TieringSection { endpoint, region, credentials, ca, .. } = load_config(arguments)?.tiering;
+    let access = BucketAccess { endpoint, region, credentials, ca };
     let open = |url: &str| {
-        let TieringSection { endpoint, region, credentials, ca, .. } = config.tiering.clone();
-        let store = match credentials.is_empty() {
-            true => arguments.bucket.open(Path::new(url), &config.archive),
-            false => Store::open(Path::new(url), &BucketAccess { endpoint, region, credentials, ca })
-                .map_err(Into::into),
-        };
-        store.map_err(|error| RestoreError::Refused(format!("the evicted messages are in {url}: {error:#}")))
+        Store::open(Path::new(url), &access)
+            .map_err(|error| RestoreError::Refused(format!("the evicted messages are in {url}: {error:#}")))
     };
     let downloads = arguments.evicted != Some(EvictedCheck::Sizes);
     let mut faults = 0;

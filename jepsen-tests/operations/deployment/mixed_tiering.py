@@ -27,7 +27,8 @@ def test() -> None:
     command += ["--bucket", f"s3://{bucket.NAME}/runs", *(word for each in settings for word in ["--bucket-set", each])]
     if "--features" not in others:
         # Brokers in namespaces of their own would not reach the bucket, and the size limit excludes tiering.
-        command += ["--without", "slow-link,size-limit"] if others else ["--seed", "1", "--features", FEATURES]
+        seeds = ["--without", "slow-link,size-limit", "--having", "tiering"]
+        command += seeds if others else ["--seed", "1", "--features", FEATURES]
     check(subprocess.run([*command, *others], check=False).returncode == 0, "a seed has not passed")
 
 

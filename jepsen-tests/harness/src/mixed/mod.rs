@@ -67,6 +67,10 @@ pub struct MixedArgs {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FEATURES")]
     #[arg(conflicts_with = "features", hide_possible_values = true)]
     without: Vec<Feature>,
+    /// Run only the seeds that draw all these features. The others do not count.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FEATURES")]
+    #[arg(conflicts_with = "features", hide_possible_values = true)]
+    having: Vec<Feature>,
     /// A command, a cluster or a client that makes no progress for this time is a violation.
     #[arg(long, default_value = "40s", value_parser = a_day_at_most, value_name = "TIME")]
     timeout: u64,
@@ -115,6 +119,17 @@ impl MixedArgs {
         Ok(features)
     }
 
+    fn seed_from(&self, first: u64) -> anyhow::Result<u64> {
+        const SEARCHED_MAX: u64 = 10_000;
+        for seed in (0..SEARCHED_MAX).map(|index| first.wrapping_add(index)) {
+            let features = self.features(seed)?;
+            if self.having.iter().all(|feature| features.contains(feature)) {
+                return Ok(seed);
+            }
+        }
+        bail!("--having: none of the {SEARCHED_MAX} seeds from {first} on draws {}", list(&self.having))
+    }
+
     fn settings(&self) -> anyhow::Result<Settings> {
         let binary = self.broker_binary.as_ref().map_or_else(std::env::current_exe, std::path::absolute)?;
         ensure!(binary.is_file(), "--broker-binary {}: no such file", binary.display());
@@ -158,7 +173,10 @@ impl MixedArgs {
             self.without.push(Feature::SlowDisks);
         }
         let (mut pairs, mut passed, mut inconclusive) = (Pairs::new(), 0, 0);
-        for seed in (0..self.seeds).map(|index| first.wrapping_add(index)) {
+        let mut next = first;
+        for _ in 0..self.seeds {
+            let seed = self.seed_from(next)?;
+            next = seed.wrapping_add(1);
             let features = self.features(seed)?;
             output::line(format_args!("seed {seed}: {}", list(&features)))?;
             let dir = tempfile::Builder::new().prefix(&format!("seed-{seed}-")).tempdir_in(&out)?.keep();

@@ -29,6 +29,12 @@ impl Settings {
         }
     }
 
+    /// The options by which `restore` reaches the evicted messages, without the proxy.
+    pub fn tiering_options(&self) -> Vec<String> {
+        let option = |key: &str| Some(format!("--set=tiering.{key}={}", self.bucket_setting(key)?));
+        ACCESS_KEYS.into_iter().filter_map(option).collect()
+    }
+
     /// Its last value in `--bucket-set`.
     fn bucket_setting(&self, key: &str) -> Option<&str> {
         let prefix = format!("archive.{key}=");

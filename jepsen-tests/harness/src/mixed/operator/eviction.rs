@@ -29,6 +29,14 @@ async fn downloaded_bytes(site: &mut Site) -> anyhow::Result<u64> {
 }
 
 impl Operator {
+    /// Runs `restore` or `recover`.
+    pub(super) async fn run_offline(&self, command: &[&str]) -> anyhow::Result<()> {
+        let options =
+            if self.context.has(Feature::Tiering) { self.settings.tiering_options() } else { Vec::new() };
+        let words = command.iter().copied().chain(options.iter().map(String::as_str));
+        self.site.shell.run(&Vec::from_iter(words)).await
+    }
+
     /// The readers pause until their backlog has left the window, and resume when the fault begins.
     pub(super) async fn disturb_bucket(&mut self, fault: BucketFault) -> anyhow::Result<()> {
         self.pause_readers().await?;

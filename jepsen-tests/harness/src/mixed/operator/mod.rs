@@ -256,7 +256,7 @@ impl Operator {
             Feature::Backups => {
                 self.back_up().await?;
                 let backup = self.back_up().await?;
-                self.site.shell.run(&["restore", "--check", "--from", &backup]).await?;
+                self.run_offline(&["restore", "--check", "--from", &backup]).await?;
             }
             Feature::Restore => self.restore().await?,
             Feature::LostCluster => self.lose_cluster().await?,
@@ -590,7 +590,7 @@ impl Operator {
         for node in &first {
             self.context.log("", format!("{} on node {node}", command[0]));
             let config = self.site.cluster.config_path(Broker(*node)).display().to_string();
-            self.site.shell.run(&[command, &["--config", &config]].concat()).await?;
+            self.run_offline(&[command, &["--config", &config]].concat()).await?;
         }
         self.history += 1;
         self.record(Change::new(Effect::Ends(Reason::LostTail), None, self.until_now(lost_from)));
