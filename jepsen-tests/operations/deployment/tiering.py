@@ -33,6 +33,10 @@ DISK_MIB = 224
 ID_WINDOW_S = 600
 # The ids of more messages would fill the disk.
 BURST_MESSAGES_MAX = 2_100_000
+# They fill the window and several segments, so a new replica starts from a snapshot without the older ids.
+RECENT_MESSAGES = 131_072
+# A broker releases its free memory once a minute.
+MEMORY_RELEASE_S = 130
 GROWTH_MAX = {"copied bytes": 1.5, "memory of a new replica": 1.1, "memory of a broker": 1.1}
 
 
@@ -173,12 +177,25 @@ class SmallDisks(Cluster):
         status = Path(f"/proc/{self.processes[node].pid}/status").read_text()
         return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) * 1024
 
-    def outlast_ids(self) -> None:
-        """Sends a trickle until the ids of the load have expired, and their memory is released."""
-        ends = time.monotonic() + ID_WINDOW_S + 90
+    def send(self, numbers: range) -> None:
+        readers.send(10_911 + 1_000 * self.leader(), numbers)
+        step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
+
+    def trickle(self, seconds: int) -> None:
+        """Time passes for a broker only with the entries of its log."""
+        ends = time.monotonic() + seconds
         while time.monotonic() < ends:
             run(self.binary, "send", "--topic", "trickle", "--body", "x")
             time.sleep(1)
+
+    def send_with_age(self, numbers: range) -> None:
+        """Afterwards the recent load is the same, however many messages there were."""
+        old = numbers[:-RECENT_MESSAGES]
+        for first in range(0, len(old), BURST_MESSAGES_MAX):
+            self.send(old[first : first + BURST_MESSAGES_MAX])
+            self.trickle(ID_WINDOW_S)
+        self.send(numbers[-RECENT_MESSAGES:])
+        self.trickle(MEMORY_RELEASE_S)
 
     def replace(self, node: int) -> dict[str, float]:
         """Returns what a replacement costs, and the memory of the brokers before it."""
@@ -228,12 +245,7 @@ def history(binary: Path, server: str) -> None:
     # In a shorter history, the first replica does not have a whole window to copy.
     costs, is_measured = [], options.mib >= 10 * DISK_MIB
     for numbers in [range(count // 10), range(count // 10, count)]:
-        for first in range(0, len(numbers), BURST_MESSAGES_MAX):
-            burst = numbers[first : first + BURST_MESSAGES_MAX]
-            readers.send(10_911 + 1_000 * cluster.leader(), burst)
-            step(f"{burst.stop} messages are stored on disks of {DISK_MIB} MiB")
-            if is_measured:
-                cluster.outlast_ids()
+        (cluster.send_with_age if is_measured else cluster.send)(numbers)
         costs.append(cluster.replace(3))
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))
