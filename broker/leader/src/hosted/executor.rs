@@ -221,7 +221,7 @@ async fn dispatch_any(
     request: &GroupRequest,
 ) -> Result<GroupResponse, Ended> {
     let attempt = || attempt(hosted, guard, context, request);
-    // A send never waits for the bucket.
+    // No new message waits for the bucket.
     if matches!(request, GroupRequest::Send(_) | GroupRequest::StoreBatch(_)) {
         return Box::pin(attempt()).await;
     }

@@ -353,6 +353,12 @@ pub(super) fn locate(kernel: &Kernel, physical: PhysicalOffset) -> Result<Option
     Ok((place.is_some() || !is_deleted(&stored)).then_some(Located { record, topic, queue, place, stored }))
 }
 
+/// Whether the message that was first stored at `origin` is known to be evicted, and still in its queue.
+pub(crate) fn is_retained_in_bucket(kernel: &Kernel, origin: PhysicalOffset) -> bool {
+    let address = kernel.state.current_address(origin);
+    is_evicted(address) && matches!(locate(kernel, address), Ok(Some(Located { place: Some(_), .. })))
+}
+
 /// For a record that is in no queue: whether its message has moved or was deleted, and is not just invisible.
 fn has_left(kernel: &Kernel, record: FoundRecord, stored: &StoredMessage) -> bool {
     let state = &kernel.state;

@@ -122,7 +122,8 @@ pub(crate) async fn send(
     {
         return Ok(response);
     }
-    let copies = resends::as_copies(producers, &send.messages, |_| Some(topic.id))?;
+    let check = || resends::as_copies(producers, &send.messages, |_| Some(topic.id));
+    let copies = resends::confirmed(&producers.kernel, check).await?;
     let copies = copies.map(|messages| Box::new(SendRequest { messages, ..send.clone() }));
     let send = copies.as_deref().unwrap_or(send);
     // A producer that chooses its queue knows nothing of generations.
@@ -226,8 +227,9 @@ pub(crate) async fn store_batch(
     let is_compacted = |name: &TopicName| targets.get(name).is_some_and(|of| of.topic.config.is_compacted());
     let with_tombstones = tombstones_of(&batch.messages, is_compacted);
     let messages = with_tombstones.as_ref().unwrap_or(&batch.messages);
-    let copies =
-        resends::as_copy_of_batch(producers, messages, |name| targets.get(name).map(|of| of.topic.id))?;
+    let check =
+        || resends::as_copy_of_batch(producers, messages, |name| targets.get(name).map(|of| of.topic.id));
+    let copies = resends::confirmed(&producers.kernel, check).await?;
     let mut sent = Vec::with_capacity(batch.messages.len());
     for message in copies.as_deref().unwrap_or(messages) {
         let target = targets.get(&message.topic).ok_or_else(|| topic_not_found(message.topic.as_str()))?;

@@ -17,7 +17,8 @@ pub(super) async fn before_send(
     topic: &TopicView,
     send: &SendRequest,
 ) -> Result<(), Ended> {
-    let copies = resends::as_copies(producers, &send.messages, |_| Some(topic.id))?;
+    let check = || resends::as_copies(producers, &send.messages, |_| Some(topic.id));
+    let copies = resends::confirmed(&producers.kernel, check).await?;
     let keys = || {
         let target =
             Target { topic: topic.clone(), generation: Generation(0), is_question: true, queue: QueueId(0) };

@@ -36,11 +36,23 @@ use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::records::record_at;
 use crate::messages::ends::has_outlived_retention;
-use crate::messages::message_query::{place_of, with_id};
+use crate::messages::message_query::{is_retained_in_bucket, place_of, with_id};
 use crate::produce::Producers;
 
 /// Of one message in the window. Looking for a copy costs a hash of the message.
 const COPIES_MAX: usize = 32;
+
+/// Repeats a check that has found a deleted message with access to the bucket, which alone knows where an evicted
+/// delayed message is. Without the bucket, the send is stored again.
+pub(super) async fn confirmed<T>(
+    kernel: &Kernel,
+    check: impl Fn() -> Result<Option<T>, Refused>,
+) -> Result<Option<T>, Refused> {
+    if check()?.is_none() {
+        return Ok(None);
+    }
+    Box::pin(kernel.read_briefly(&check)).await.unwrap_or_else(|_| check())
+}
 
 /// The messages as the copies that they are to be. Returns `None` if all are originals.
 pub(super) fn as_copies(
@@ -144,6 +156,7 @@ fn is_deleted(producers: &Producers, topic: TopicId, message: &Message) -> Resul
         Some(timer) => {
             is_timer_deleted(producers, topic, timer, first.stored_at)?
                 && !is_queued(&producers.kernel, topic, message)?
+                && !is_retained_in_bucket(&producers.kernel, timer)
         }
         None => is_gone(producers, topic, (first.queue, first.offset), 1, first.stored_at),
     }))

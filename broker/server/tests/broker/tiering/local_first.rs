@@ -1,6 +1,7 @@
 //! The order of local and evicted messages, and what works without the bucket.
 
 use ledgermq_broker::config::GroupEntry;
+use ledgermq_proto::admin::{PreviewPurgeRequest, PurgePreview, PurgeTopicRequest};
 use ledgermq_remoting::codes::request;
 
 use super::*;
@@ -112,6 +113,37 @@ fn an_evicted_delayed_message_is_found_once() {
     for id in ids {
         assert_eq!(query(&bed, TOPIC, By::MessageId(id.to_owned())), (vec![id.to_owned()], None));
     }
+}
+
+#[test]
+fn a_retry_of_an_evicted_delayed_message_is_stored_once_although_older_ones_are_deleted() {
+    let mut bed = Bed::start(1, |_| {});
+    create(&bed, TOPIC, "DELAY", 1);
+    let at = std::time::UNIX_EPOCH + Duration::from_millis(SystemClock.now().get() + 1_000);
+    let send = |bed: &Bed, id: &str| {
+        send_with(bed, TOPIC, id, |of| {
+            (of.message_type, of.delivery_timestamp) = (MessageType::Delay as i32, Some(at.into()))
+        });
+    };
+    send(&bed, "deleted");
+    send(&bed, "retained");
+    await_evicted(&bed, TOPIC, 2);
+    assert_eq!(bed.receive(TOPIC, "billing", 2).len(), 2);
+    bed.runtime.block_on(async {
+        let mut admin = crate::support::admin(&bed.cluster, 0).await;
+        let request = PreviewPurgeRequest { topic: TOPIC.to_owned(), ..Default::default() };
+        let PurgePreview { mut ends, created_ms, .. } =
+            admin.preview_purge(request).await.expect("a preview").into_inner();
+        ends[0].offset = 1;
+        admin
+            .purge_topic(PurgeTopicRequest { topic: TOPIC.to_owned(), ends, created_ms })
+            .await
+            .expect("purged");
+    });
+
+    bed.restart(|_| {});
+    send(&bed, "retained");
+    assert_eq!(bed.pull(TOPIC, 1), (Code::Ok, vec!["retained".to_owned()]));
 }
 
 #[test]
