@@ -177,7 +177,7 @@ class SmallDisks(Cluster):
         status = Path(f"/proc/{self.processes[node].pid}/status").read_text()
         return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) * 1024
 
-    def send(self, numbers: range) -> None:
+    def send_numbered(self, numbers: range) -> None:
         readers.send(10_911 + 1_000 * self.leader(), numbers)
         step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
 
@@ -192,9 +192,9 @@ class SmallDisks(Cluster):
         """Afterwards the recent load is the same, however many messages there were."""
         old = numbers[:-RECENT_MESSAGES]
         for first in range(0, len(old), BURST_MESSAGES_MAX):
-            self.send(old[first : first + BURST_MESSAGES_MAX])
+            self.send_numbered(old[first : first + BURST_MESSAGES_MAX])
             self.trickle(ID_WINDOW_S)
-        self.send(numbers[-RECENT_MESSAGES:])
+        self.send_numbered(numbers[-RECENT_MESSAGES:])
         self.trickle(MEMORY_RELEASE_S)
 
     def replace(self, node: int) -> dict[str, float]:
@@ -245,7 +245,7 @@ def history(binary: Path, server: str) -> None:
     # In a shorter history, the first replica does not have a whole window to copy.
     costs, is_measured = [], options.mib >= 10 * DISK_MIB
     for numbers in [range(count // 10), range(count // 10, count)]:
-        (cluster.send_with_age if is_measured else cluster.send)(numbers)
+        (cluster.send_with_age if is_measured else cluster.send_numbered)(numbers)
         costs.append(cluster.replace(3))
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))
