@@ -115,6 +115,7 @@ metrics! {
         gauge ledgermq_tiering_returning_bytes(group) "What this replica has yet to download after tiering was switched off."
         gauge ledgermq_tiering_failing(group) "1 while this node cannot evict, copy, delete or return objects."
         counter ledgermq_tiering_downloaded_bytes_total(group) "Bytes downloaded for readers of evicted messages."
+        counter ledgermq_tiering_downloads_total(group) "Requests to the bucket for those readers."
         counter ledgermq_tiering_failed_downloads_total(group) "Downloads for those readers that failed."
     }
     "Replication" {

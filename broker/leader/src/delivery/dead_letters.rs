@@ -34,7 +34,7 @@ use super::acknowledge::{Subject, not_changed};
 use super::lite::check_lite_topic;
 use crate::kernel::bucket::misses;
 use crate::kernel::errors::{Ended, refused};
-use crate::kernel::records::{copy_to_log, letter_at, read_record};
+use crate::kernel::records::{copy_to_log, letter_at, read_ahead, read_in_order, read_record};
 use crate::kernel::{Kernel, leadership};
 use crate::offsets::send_back;
 
@@ -304,7 +304,7 @@ pub(crate) fn list<T>(
     let more = next.filter(|next| kernel.state.locate(topic, queue, *next).is_some());
     let mut letters = Vec::new();
     for (at, entry) in entries {
-        match read_record(kernel, entry) {
+        match read_in_order(kernel, entry) {
             Ok(Some(stored)) => letters.push(show(ReadLetter {
                 at,
                 is_redriven: kernel.state.is_redriven(topic, at),
@@ -348,8 +348,13 @@ pub(crate) fn former_place(
     message_id: &str,
 ) -> Result<Option<(QueueId, QueueOffset)>, Refused> {
     let entries = newest(kernel, consumer_group).map(|(_, entries)| entries).unwrap_or_default();
-    for (_, entry) in entries.into_iter().rev() {
-        let Some(letter) = letter_at(kernel, entry)?.filter(|letter| letter.topic == topic) else { continue };
+    for (place, &(_, entry)) in entries.iter().enumerate().rev() {
+        // One pass requests all downloads, where reading them in order would request one.
+        let request_older = |_: &Refused| {
+            entries[..place].iter().for_each(|(_, older)| drop(letter_at(kernel, *older)));
+        };
+        let letter = letter_at(kernel, entry).inspect_err(request_older)?;
+        let Some(letter) = letter.filter(|letter| letter.topic == topic) else { continue };
         if kernel.state.locate(topic, letter.queue, letter.offset).is_none()
             && read_record(kernel, entry)?.is_some_and(|stored| stored.id == message_id)
         {
@@ -413,8 +418,7 @@ pub(crate) async fn redrive(
     let mut found = Vec::new();
     for &letter in letters {
         let Some(entry) = state.locate(topic, queue, letter) else { continue };
-        // Reads ahead.
-        state.is_ready(entry.physical, entry.record_bytes);
+        read_ahead(&delivery.kernel, entry);
         found.extend(letter_at(&delivery.kernel, entry)?.map(|record| (letter, entry, record)));
     }
     let outcomes = match state.group_mode(group.id) {

@@ -20,6 +20,7 @@ use super::{IDLE_LOOK_AGAIN, Resizer, StepFailed, not_understood, operate, topic
 use crate::delivery::order_keys;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
+use crate::kernel::records::read_ahead;
 
 const LOG_TARGET: &str = log_target!("growth::undrained");
 
@@ -114,6 +115,9 @@ pub(crate) async fn list(
             };
             loading.await;
             for (offset, entry) in read.messages {
+                if !resizer.delivery.has_order_key(topic, queue, offset) {
+                    read_ahead(&resizer.kernel, entry);
+                }
                 let Some(key) = order_keys::read(&resizer.delivery, topic, queue, offset, entry)? else {
                     return Ok(incomplete);
                 };

@@ -18,7 +18,7 @@ use prost::Message as _;
 use super::search::queues;
 use crate::consumers::wanted::Wanted;
 use crate::kernel::Kernel;
-use crate::kernel::records::read_record;
+use crate::kernel::records::read_in_order;
 use crate::messages::message_query;
 
 const MESSAGES_MAX: usize = 256;
@@ -123,9 +123,7 @@ fn merge(
     {
         let reader = &mut readers[index];
         let Some((offset, entry)) = reader.entries.pop_front() else { continue };
-        // Reads ahead.
-        kernel.state.is_ready(entry.physical, entry.record_bytes);
-        match read_record(kernel, entry) {
+        match read_in_order(kernel, entry) {
             Ok(Some(stored)) => {
                 let is_wanted = wanted.wants(&stored);
                 let message = message_query::shown(kernel, stored, topic, reader.queue, (offset, entry));

@@ -62,6 +62,21 @@ pub(crate) fn read_record(kernel: &Kernel, entry: IndexEntry) -> Result<Option<S
     Ok(stored)
 }
 
+/// [`read_record`] for a caller that goes through a queue in ascending order.
+pub(crate) fn read_in_order(kernel: &Kernel, entry: IndexEntry) -> Result<Option<StoredMessage>, Refused> {
+    read_ahead(kernel, entry);
+    read_record(kernel, entry)
+}
+
+/// Downloads what follows an evicted message. Otherwise each block of its queue would be one request to the bucket.
+pub(crate) fn read_ahead(kernel: &Kernel, entry: IndexEntry) {
+    // A batch counts once, and not for each of its messages.
+    let is_opened = || entry.in_batch.is_some() && kernel.opened_batches.get(entry.physical).is_some();
+    if is_evicted(entry.physical) && !is_opened() {
+        kernel.state.is_ready(entry.physical, entry.record_bytes);
+    }
+}
+
 fn read_stored(kernel: &Kernel, entry: IndexEntry) -> Result<Option<StoredMessage>, Refused> {
     let stored = match entry.in_batch {
         Some(InBatch { position, offset, .. }) => {

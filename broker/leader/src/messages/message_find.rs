@@ -21,7 +21,7 @@ use ledgermq_proto::admin as wire;
 use ledgermq_proto::admin::find_messages::By;
 use ledgermq_state::{
     FoundRecord, IndexEntry, MessageIdHash, MessageType, QueueRead, SearchKey, StoredMessage, TopicId,
-    TopicView, TransactionState, tag_code,
+    TopicView, TransactionState, is_evicted, tag_code,
 };
 use tokio::time::Instant;
 
@@ -30,7 +30,7 @@ use crate::kernel::Kernel;
 use crate::kernel::bucket::misses;
 use crate::kernel::delivered::{DeliveryInfo, delivered};
 use crate::kernel::errors::Ended;
-use crate::kernel::records::{arrival, read_record};
+use crate::kernel::records::{arrival, read_in_order, read_record};
 use crate::transactions::transaction::topic_name;
 
 const LOG_TARGET: &str = log_target!("message_find");
@@ -41,6 +41,8 @@ const BODY_BYTES_MAX: usize = 15 * 1024 * 1024;
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
 /// Index entries that are read at a time.
 const STEP: u32 = 1_024;
+/// Of the messages that a backward scan downloads together.
+const DOWNLOAD_AHEAD_BYTES: u32 = 1024 * 1024;
 /// In a relocated topic, the newest matches are chosen among so many more.
 const RELOCATED_MATCHES: usize = 4_096;
 
@@ -81,7 +83,7 @@ pub(crate) async fn find(
         }
         Some(By::PhysicalOffset(at)) => {
             let located = locate(kernel, kernel.state.current_address(PhysicalOffset(*at)))?;
-            return Ok(read(kernel, located.iter().map(|located| search.match_of(located)))?);
+            return Ok(read(kernel, located.iter().map(|located| search.match_of(located)), read_record)?);
         }
         Some(By::Position(position)) => {
             let (topic, queue) = (search.topic(&request.topic)?.id, QueueId(position.queue));
@@ -90,7 +92,7 @@ pub(crate) async fn find(
                 kernel.state.read_queue(topic, queue, from, QueueOffset(u64::MAX), max);
             let matches =
                 messages.iter().map(|&(offset, entry)| Match { topic, queue, offset: Some(offset), entry });
-            let found = read(kernel, matches)?;
+            let found = read(kernel, matches, read_in_order)?;
             let omitted = messages.get(messages.len() - found.omitted as usize);
             let next_offset = Some(omitted.map_or(next, |(offset, _)| *offset).get());
             return Ok(wire::FoundMessages { next_offset, ..found });
@@ -100,17 +102,21 @@ pub(crate) async fn find(
         }
     };
     matches.sort_by_cached_key(|found| arrival(kernel, found.entry));
-    let mut found = read(kernel, matches.into_iter().rev().take(search.max))?;
+    let mut found = read(kernel, matches.into_iter().rev().take(search.max), read_record)?;
     found.messages.reverse();
     Ok(found)
 }
 
 /// Reads the messages in the given order, until the response is full.
-fn read(kernel: &Kernel, mut matches: impl Iterator<Item = Match>) -> Result<wire::FoundMessages, Refused> {
+fn read(
+    kernel: &Kernel,
+    mut matches: impl Iterator<Item = Match>,
+    read_one: fn(&Kernel, IndexEntry) -> Result<Option<StoredMessage>, Refused>,
+) -> Result<wire::FoundMessages, Refused> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
     while let Some(Match { topic, queue, offset, entry }) = matches.next() {
         // A message may expire, and its topic may be deleted, during the search.
-        let Some(stored) = read_record(kernel, entry)? else { continue };
+        let Some(stored) = read_one(kernel, entry)? else { continue };
         let Ok(topic) = TopicName::parse(&topic_name(kernel, topic)) else { continue };
         bytes += stored.body.len();
         if bytes > BODY_BYTES_MAX && !messages.is_empty() {
@@ -283,15 +289,22 @@ impl Search<'_> {
             while end > start && wanted > 0 {
                 let from = start.max(end.saturating_sub(u64::from(STEP)));
                 let read = || state.read_queue(topic.id, queue, QueueOffset(from), QueueOffset(end), STEP);
-                let read = self.kernel.read_whole(self.ends, read).await?;
-                for (offset, entry) in read.messages.into_iter().rev() {
-                    if wanted == 0
-                        || tag_code.zip(entry.known_tag_code()).is_some_and(|(wanted, own)| wanted != own)
-                    {
-                        continue;
-                    }
-                    let stored =
-                        self.kernel.read_whole(self.ends, || read_record(self.kernel, entry)).await??;
+                let mut candidates = self.kernel.read_whole(self.ends, read).await?.messages;
+                candidates.retain(|(_, entry)| {
+                    tag_code.zip(entry.known_tag_code()).is_none_or(|(wanted, own)| wanted == own)
+                });
+                while wanted > 0
+                    && let Some((offset, entry)) = candidates.pop()
+                {
+                    let read = || {
+                        let stored = read_record(self.kernel, entry);
+                        if misses::any() {
+                            let likely = if tag_code.is_some() { wanted - 1 } else { candidates.len() };
+                            self.request_downloads(candidates.iter().rev().take(likely).map(|of| of.1));
+                        }
+                        stored
+                    };
+                    let stored = self.kernel.read_whole(self.ends, read).await??;
                     if stored.is_some_and(|stored| is_match(&stored)) {
                         matches.push(Match { topic: topic.id, queue, offset: Some(offset), entry });
                         wanted -= 1;
@@ -305,6 +318,18 @@ impl Search<'_> {
             matches.truncate(self.max);
         }
         Ok(matches)
+    }
+
+    /// Makes the present wait for the bucket cover the next messages too.
+    fn request_downloads(&self, entries: impl Iterator<Item = IndexEntry>) {
+        let (mut left, mut previous) = (DOWNLOAD_AHEAD_BYTES, None);
+        for IndexEntry { physical, record_bytes, .. } in entries {
+            if is_evicted(physical) && previous.replace(physical) != Some(physical) {
+                let Some(rest) = left.checked_sub(record_bytes) else { return };
+                left = rest;
+                drop(self.kernel.state.read_kept(physical, record_bytes));
+            }
+        }
     }
 
     async fn pause(&self, topic: &TopicView) -> Result<(), Refused> {

@@ -19,7 +19,7 @@ use ledgermq_state::{
 use super::ends::{former_place, was_never_visible};
 use crate::kernel::Kernel;
 use crate::kernel::errors::Ended;
-use crate::kernel::records::{is_batch, open_batch, origin_of, read_record, record_with};
+use crate::kernel::records::{is_batch, open_batch, origin_of, read_in_order, read_record, record_with};
 
 const MESSAGES_PER_PAGE_MAX: usize = 256;
 const BODIES_PER_PAGE_MAX: usize = 8;
@@ -129,7 +129,7 @@ impl Page<'_> {
             if self.is_full() || examined == REFERENCES_PER_PAGE_MAX {
                 return Ok(Some(CURSOR_IN_REFERENCES | offset.get()));
             }
-            let stored = self.read_in_order(entry)?;
+            let stored = read_in_order(self.kernel, entry)?;
             if let Some(stored) = stored.filter(|stored| stored.dead_letter.is_some() && has_key(stored, key))
             {
                 self.push(stored, Found::at(topic, QueueId(0), (offset, entry)));
@@ -247,7 +247,7 @@ impl Page<'_> {
                     if self.is_full() {
                         return Ok(Some((queue << CURSOR_OFFSET_BITS) | offset.get()));
                     }
-                    if let Some(stored) = self.read_in_order(entry)? {
+                    if let Some(stored) = read_in_order(self.kernel, entry)? {
                         self.push(stored, Found::at(topic, id, (offset, entry)));
                     }
                 }
@@ -257,12 +257,6 @@ impl Page<'_> {
             }
         }
         Ok(None)
-    }
-
-    /// Reads ahead in an evicted queue.
-    fn read_in_order(&self, entry: IndexEntry) -> Result<Option<StoredMessage>, Refused> {
-        self.kernel.state.is_ready(entry.physical, entry.record_bytes);
-        read_record(self.kernel, entry)
     }
 
     fn push(&mut self, mut stored: StoredMessage, at: Found<'_>) {

@@ -25,7 +25,7 @@ use crate::kernel::bucket::misses;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
 use crate::kernel::long_poll::LongPoll;
-use crate::kernel::records::{message_bytes, read_record};
+use crate::kernel::records::{message_bytes, read_in_order};
 use crate::topics::topic_config::check_receive;
 
 /// A page ends with the message that reaches this size.
@@ -149,9 +149,7 @@ impl Reader<'_> {
     }
 
     fn add(&mut self, offset: QueueOffset, entry: IndexEntry) -> Result<(), Refused> {
-        // Reads ahead.
-        self.mqtt.kernel.state.is_ready(entry.physical, entry.record_bytes);
-        let Some(stored) = read_record(&self.mqtt.kernel, entry)? else { return Ok(()) };
+        let Some(stored) = read_in_order(&self.mqtt.kernel, entry)? else { return Ok(()) };
         let (filters, name) = (&self.request.filters, &self.topic.name);
         let is_unwanted = |subject: String| !filters.iter().any(|filter| subjects::matches(filter, &subject));
         if !filters.is_empty() && subject_of(name, &stored.properties).is_some_and(is_unwanted) {

@@ -133,6 +133,7 @@ fn expose_tiering(node: &Node, out: &mut Exposition) {
     out.by_label(metrics::ledgermq_tiering_returning_bytes, each(|of| of.returning_bytes));
     out.by_label(metrics::ledgermq_tiering_failing, each(|of| u64::from(!of.failures.is_empty())));
     out.by_label(metrics::ledgermq_tiering_downloaded_bytes_total, each(|of| of.downloaded_bytes));
+    out.by_label(metrics::ledgermq_tiering_downloads_total, each(|of| of.downloads));
     out.by_label(metrics::ledgermq_tiering_failed_downloads_total, each(|of| of.failed_downloads));
 }
 

@@ -132,6 +132,7 @@ pub(crate) struct GroupCache {
     me: Weak<Self>,
     group: GroupId,
     shared: Arc<BlockCache>,
+    pub(crate) downloads: AtomicU64,
     pub(crate) downloaded_bytes: AtomicU64,
     pub(crate) failed_downloads: AtomicU64,
     /// The last failure, with its time and the checksum of its object.
@@ -140,12 +141,13 @@ pub(crate) struct GroupCache {
 
 impl GroupCache {
     pub(crate) fn new(group: GroupId, shared: &Arc<BlockCache>) -> Arc<Self> {
-        let (downloaded_bytes, failed_downloads, failure) = Default::default();
+        let (downloads, downloaded_bytes, failed_downloads, failure) = Default::default();
         let shared = Arc::clone(shared);
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
             group,
             shared,
+            downloads,
             downloaded_bytes,
             failed_downloads,
             failure,
@@ -158,6 +160,7 @@ impl GroupCache {
     }
 
     fn note(&self, object: &ObjectRef, downloaded: Result<usize, &Arc<str>>) {
+        self.downloads.fetch_add(1, Ordering::Relaxed);
         let mut failure = self.failure.lock();
         match downloaded {
             Ok(blocks) => {

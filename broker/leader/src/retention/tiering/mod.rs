@@ -68,6 +68,7 @@ pub struct TieringStatus {
     pub is_return_in_log: bool,
     /// Objects that wait for their deletion.
     pub unused_bytes: u64,
+    pub downloads: u64,
     pub downloaded_bytes: u64,
     pub failed_downloads: u64,
     /// Why this replica could not read evicted messages within the last minutes.
@@ -103,6 +104,7 @@ impl Retainer {
             Agreed::Window(_) | Agreed::Off | Agreed::Unknown => {}
         }
         if let Some(cache) = &kernel.object_cache {
+            status.downloads = cache.downloads.load(Ordering::Relaxed);
             status.downloaded_bytes = cache.downloaded_bytes.load(Ordering::Relaxed);
             status.failed_downloads = cache.failed_downloads.load(Ordering::Relaxed);
             status.read_failure = cache.recent_failure();

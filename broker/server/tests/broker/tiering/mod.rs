@@ -1,6 +1,7 @@
 //! Messages that only a bucket has. A directory is the bucket here; `operations/deployment/tiering.py` uses MinIO.
 
 mod local_first;
+mod read_ahead;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
