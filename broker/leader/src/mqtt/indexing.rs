@@ -170,7 +170,7 @@ fn is_due(kernel: &Kernel, queue: Queue, slot: &Slot) -> bool {
         return at <= Instant::now();
     }
     let Some((index, range)) = slot.index.as_ref().zip(range_of(kernel, queue)) else { return true };
-    index.is_damaged() || index.covered().end < range.end || index.has_run_below(range.start)
+    index.is_damaged() || index.covered().end < range.end || index.can_release(range.start)
 }
 
 /// Returns whether the queue may have more messages to index.

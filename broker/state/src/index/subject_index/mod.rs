@@ -38,6 +38,8 @@ const UNFINISHED: &str = "new";
 const INTERSECTION_STEPS_MAX: usize = 256;
 /// A search ends with the first offset that it finds after this many lookups.
 const LOOKUPS_MAX: usize = 16 * 1024;
+/// The postings in memory are copied without those below the start of the queue when these are this part of them.
+const OUTDATED_PART: u64 = 8;
 
 /// A message for the index.
 #[derive(Debug)]
@@ -226,18 +228,21 @@ impl SubjectIndex {
         Ok(())
     }
 
-    /// Whether [`Self::release`] would delete a run.
-    pub fn has_run_below(&self, offset: u64) -> bool {
-        self.parts.read().runs.first().is_some_and(|run| run.name.end <= offset)
+    /// Whether [`Self::release`] would delete a run, or postings in memory.
+    pub fn can_release(&self, below: u64) -> bool {
+        let parts = self.parts.read();
+        parts.runs.first().is_some_and(|run| run.name.end <= below) || parts.is_tail_outdated(below)
     }
 
-    /// Deletes the runs whose messages are all below the start of the queue. Blocks.
+    /// Deletes the runs whose messages are all below the start of the queue, and such postings in memory. Blocks.
     pub fn release(&self, below: u64) -> io::Result<()> {
         let mut parts = self.parts.write();
         let expired = Vec::from_iter(parts.runs.extract_if(.., |run| run.name.end <= below));
         // Evicted messages can still be read, so neither the index nor a later run may claim to cover them.
-        if below > parts.covered.end {
-            (parts.tail, parts.tail_offsets) = (BTreeSet::new(), below..below);
+        if below > parts.covered.end || parts.is_tail_outdated(below) {
+            let tail = std::mem::take(&mut parts.tail);
+            parts.tail = tail.into_iter().filter(|posting| posting.offset >= below).collect();
+            parts.tail_offsets = below..parts.tail_offsets.end.max(below);
         }
         parts.covered = parts.covered.start.max(below)..parts.covered.end.max(below);
         drop(parts);
@@ -267,6 +272,11 @@ impl SubjectIndex {
 }
 
 impl Parts {
+    fn is_tail_outdated(&self, below: u64) -> bool {
+        let Range { start, end } = self.tail_offsets;
+        start < end.min(below) && below - start >= (end - start) / OUTDATED_PART
+    }
+
     /// The first offset from `from` on that has the term.
     fn seek(&self, term: u32, from: u64) -> Option<u64> {
         let wanted = Posting { term, offset: from };

@@ -135,10 +135,29 @@ fn a_search_for_terms_that_are_common_and_never_meet_is_bounded() {
 fn expired_runs_are_deleted() {
     let place = tempfile::tempdir().expect("a directory");
     let index = fleet(place.path());
-    assert!(!index.has_run_below(799) && index.has_run_below(800));
+    assert!(!index.can_release(799) && index.can_release(800));
     index.release(899).expect("deleted");
     assert_eq!(files_of(&index).len(), 2);
     assert_eq!(search_all(&index, &["site/9/9/state".to_owned()], 899, 9), Some(vec![899, 999]));
+}
+
+#[test]
+fn the_postings_in_memory_go_with_their_messages() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (index, filters) = (fleet(place.path()), ["site/7".to_owned()]);
+    append(&index, (0..1_000).map(|number| Some(format!("site/{}", number % 100))));
+    let postings = index.tail_len();
+    assert!(index.can_release(1_800));
+    index.release(1_800).expect("released");
+    assert_eq!((index.tail_len(), index.can_release(1_801)), (postings / 5, false));
+    assert_eq!(search_all(&index, &filters, 1_799, 9), None);
+    assert_eq!(search_all(&index, &filters, 1_800, 9), Some(vec![1_807, 1_907]));
+
+    // The run must not claim the released offsets, which come back when tiering is switched off.
+    index.flush(anchor).expect("a run");
+    let reopen = |from| SubjectIndex::open(index.directory.clone(), from, anchor).expect("an index").0;
+    assert_eq!(search_all(&reopen(1_800), &filters, 1_800, 9), Some(vec![1_807, 1_907]));
+    assert_eq!(reopen(1_000).covered(), 1_000..1_000);
 }
 
 /// Stored runs depend on these numbers.
