@@ -18,7 +18,7 @@ from sandbox import WITHIN_S, check
 TOPIC, QUEUES, BODY_BYTES = "orders", 4, 1024
 IN_FLIGHT = 256
 SEND, PULL, FLOW_CONTROL = 10, 11, (2, 14, 215)
-BODY = re.compile(rb"<([0-9a-f]{8})(?:\1){126}------>")
+BODY_START = re.compile(rb"<([0-9a-f]{8})")
 
 
 def body(number: int) -> bytes:
@@ -29,10 +29,11 @@ def check_all_arrive(parts: Iterator[bytes], count: int) -> None:
     """Each part has whole bodies. An altered body does not match, and so counts as missing."""
     seen, left = bytearray(count), count
     for part in parts:
-        for found in BODY.finditer(part):
+        for found in BODY_START.finditer(part):
             number = int(found[1], 16)
-            check(not seen[number], f"message {number} arrived twice")
-            seen[number], left = 1, left - 1
+            if part.startswith(body(number), found.start()):
+                check(not seen[number], f"message {number} arrived twice")
+                seen[number], left = 1, left - 1
         if left == 0:
             return
     check(False, f"{left} of {count} messages are missing; the first is {seen.find(0)}")

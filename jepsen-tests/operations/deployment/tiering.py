@@ -37,6 +37,8 @@ BURST_MESSAGES_MAX = 2_100_000
 RECENT_MESSAGES = 131_072
 # A broker releases its free memory once a minute.
 MEMORY_RELEASE_S = 130
+# The default cache is full after any history, and its memory varies by more than the limit of the growth.
+SMALL_TAIL_CACHE = f"storage.tail_cache_bytes={MIB}"
 GROWTH_MAX = {"copied bytes": 1.5, "memory of a new replica": 1.1, "memory of a broker": 1.1}
 
 
@@ -197,18 +199,29 @@ class SmallDisks(Cluster):
         self.send_numbered(numbers[-RECENT_MESSAGES:])
         self.trickle(MEMORY_RELEASE_S)
 
-    def replace(self, node: int) -> dict[str, float]:
+    def show_metadata(self) -> None:
+        """The files that grow with the history. A snapshot from another node would include the recent ids."""
+        group, part = WORK / "data-2/groups/1", tiering_of(self)
+        names = ["log/snapshots/snapshot-*", "derived/sled/db"]
+        sizes = [max((path.stat().st_size for path in group.glob(name) if path.exists()), default=0) for name in names]
+        evicted = f"{part.get('topic_evicted_messages', 0)} messages in {part.get('objects', 0)} objects"
+        step(f"  {evicted} take {sizes[0]} bytes in a snapshot, and {sizes[1]} in the checkpoint")
+
+    def replace(self, node: int, settle_s: int) -> dict[str, float]:
         """Returns what a replacement costs, and the memory of the brokers before it."""
         used = [self.memory(each) for each in self.nodes]
-        step(f"  the nodes use {[each // MIB for each in used]} MiB of memory")
+        step(f"  the nodes use {[each // MIB for each in used]} MiB of memory; {self.leader()} leads")
+        self.show_metadata()
         self.wipe(node)
         self.start()
         self.lead(node)
         files = [path for path in (WORK / f"data-{node}").rglob("*") if path.parent.name != "log" and path.is_file()]
         copied = self.metric(node, "ledgermq_commitlog_written_bytes_total")
         copied += sum({(found := path.stat()).st_ino: found.st_size for path in files if path.exists()}.values())
+        step(f"  node {node} copied {copied / MIB:.0f} MiB, and uses {self.memory(node) / MIB:.0f} MiB of memory")
+        self.trickle(settle_s)
         memory = self.memory(node)
-        step(f"  node {node} copied {copied / MIB:.0f} MiB, and uses {memory / MIB:.0f} MiB of memory")
+        step(f"  after {settle_s} s it uses {memory / MIB:.0f} MiB")
         return {"copied bytes": copied, "memory of a new replica": memory, "memory of a broker": max(used)}
 
     def read_everything(self, name: str, node: int, count: int) -> None:
@@ -233,8 +246,11 @@ class SmallDisks(Cluster):
 
 
 def history(binary: Path, server: str) -> None:
-    store, count = Bucket(server), options.mib * MIB // readers.BODY_BYTES
+    store, count = Bucket(server, data=options.dir), options.mib * MIB // readers.BODY_BYTES
+    # In a shorter history, the first replica does not have a whole window to copy.
+    costs, is_measured = [], options.mib >= 10 * DISK_MIB
     cluster = SmallDisks(binary, store.endpoint)
+    cluster.settings += [SMALL_TAIL_CACHE] if is_measured else []
     cluster.start()
     run(binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
     run(binary, "admin", "topic", "create", "trickle")
@@ -242,11 +258,9 @@ def history(binary: Path, server: str) -> None:
     for name in ["failover", "replaced", "recovered", "restored"]:
         readers.subscribe(11_883, name)
 
-    # In a shorter history, the first replica does not have a whole window to copy.
-    costs, is_measured = [], options.mib >= 10 * DISK_MIB
     for numbers in [range(count // 10), range(count // 10, count)]:
         (cluster.send_with_age if is_measured else cluster.send_numbered)(numbers)
-        costs.append(cluster.replace(3))
+        costs.append(cluster.replace(3, MEMORY_RELEASE_S if is_measured else 0))
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))
 
@@ -297,6 +311,7 @@ if __name__ == "__main__":
     parser.add_argument("part", choices=PARTS)
     parser.add_argument("--server", choices=bucket.PROGRAMS, default="minio")
     parser.add_argument("--mib", type=int, default=64, help=f"of history; {20 * DISK_MIB} is twenty times a disk")
+    parser.add_argument("--dir", type=Path, default=WORK / "bucket", help="for the bucket; by default it is in memory")
     options = parser.parse_args()
     sandbox.require("curl", bucket.PROGRAMS[options.server])
     sandbox.main(test, bridge=False)
