@@ -26,6 +26,16 @@ fn start() -> Bed {
     Bed::start(1, |config| "1h".clone_into(&mut config.tiering.local_window))
 }
 
+/// A batch would be one record, which is one download.
+fn send_singly(bed: &Bed) {
+    let client = bed.client();
+    for number in 0..MESSAGES {
+        let mut sent = message(TOPIC, &format!("id-{number}"), &body(number));
+        sent.system_properties.as_mut().expect("properties").tag = Some(format!("tag-{}", number % 20));
+        bed.runtime.block_on(client.send(sent));
+    }
+}
+
 fn assert_few_downloads(bed: &Bed) {
     let downloads = metric(bed.leader(), "ledgermq_tiering_downloads_total");
     assert!((1..=DOWNLOADS_MAX).contains(&downloads), "{downloads} downloads");
@@ -34,7 +44,7 @@ fn assert_few_downloads(bed: &Bed) {
 #[test]
 fn an_event_stream_reads_ahead() {
     let mut bed = start();
-    let sent = bed.send(TOPIC, 0..MESSAGES);
+    send_singly(&bed);
     evict(&mut bed, TOPIC, MESSAGES);
 
     let mut stream = TcpStream::connect(&bed.leader().config.listen.web).expect("a connection");
@@ -45,7 +55,7 @@ fn an_event_stream_reads_ahead() {
         let event: Value = serde_json::from_str(line.expect("a line").strip_prefix("data: ")?).expect("JSON");
         Some(event["body"].as_str().expect("a message").to_owned())
     });
-    assert_eq!(Vec::from_iter(bodies.take(MESSAGES)), sent);
+    assert_eq!(Vec::from_iter(bodies.take(MESSAGES)), Vec::from_iter((0..MESSAGES).map(body)));
     assert_few_downloads(&bed);
 }
 
@@ -84,15 +94,7 @@ fn the_list_of_dead_letters_reads_ahead() {
 #[test]
 fn a_query_by_tag_downloads_only_the_newest_matches() {
     let mut bed = start();
-    let client = bed.client();
-    for part in Vec::from_iter(0..MESSAGES).chunks(100) {
-        let tagged = part.iter().map(|number| {
-            let mut sent = message(TOPIC, &format!("id-{number}"), &body(*number));
-            sent.system_properties.as_mut().expect("properties").tag = Some(format!("tag-{}", number % 20));
-            sent
-        });
-        bed.runtime.block_on(client.try_send(tagged.collect())).expect("sent");
-    }
+    send_singly(&bed);
     evict(&mut bed, TOPIC, MESSAGES);
 
     let find = FindMessages {
