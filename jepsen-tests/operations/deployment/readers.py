@@ -18,6 +18,7 @@ from sandbox import WITHIN_S, check
 TOPIC, QUEUES, BODY_BYTES = "orders", 4, 1024
 IN_FLIGHT = 256
 SEND, PULL, FLOW_CONTROL = 10, 11, (2, 14, 215)
+NOT_LEADER_OR_FOLLOWER, REDIRECT_MAX_S = 6, 10
 BODY_START = re.compile(rb"<([0-9a-f]{8})")
 
 
@@ -108,8 +109,8 @@ def text(value: str) -> bytes:
 
 
 def by_kafka(port: int) -> Iterator[bytes]:
-    """Fetch, version 4."""
-    broker, bytes_max = Connection(port), 1 << 20
+    """Fetch, version 4. It stays on a follower, which redirects it for one second after it has forwarded for five."""
+    broker, bytes_max, served_at = Connection(port), 1 << 20, time.monotonic()
     for partition in range(QUEUES):
         offset, end = 0, 1
         while offset < end:
@@ -117,10 +118,12 @@ def by_kafka(port: int) -> Iterator[bytes]:
             request += text(TOPIC) + struct.pack(">iiqi", 1, partition, offset, bytes_max)
             broker.socket.sendall(struct.pack(">I", len(request)) + request)
             response, at = broker.frame(), 16 + len(text(TOPIC))
-            _, error, end, _, aborted, _ = struct.unpack_from(">ihqqii", response, at)
+            _, error, high_watermark, _, aborted, _ = struct.unpack_from(">ihqqii", response, at)
+            if error == NOT_LEADER_OR_FOLLOWER and time.monotonic() < served_at + REDIRECT_MAX_S:
+                continue
             check(error == 0 and aborted <= 0, f"error {error} at offset {offset} of partition {partition}")
             yield response
-            at += 30
+            at, end, served_at = at + 30, high_watermark, time.monotonic()
             while at < len(response):
                 first, length, last_delta = struct.unpack_from(">qi11xi", response, at)
                 offset, at = first + last_delta + 1, at + 12 + length
