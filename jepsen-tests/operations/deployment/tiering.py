@@ -37,8 +37,12 @@ BURST_MESSAGES_MAX = 2_100_000
 RECENT_MESSAGES = 131_072
 # A broker releases its free memory once a minute.
 MEMORY_RELEASE_S = 130
-# The default cache is full after any history, and its memory varies by more than the limit of the growth.
-SMALL_TAIL_CACHE = f"storage.tail_cache_bytes={MIB}"
+MEASURED = [
+    # The default cache is full after any history, and its memory varies by more than the limit of the growth.
+    f"storage.tail_cache_bytes={MIB}",
+    # The objects of the warm-up go before the first measurement.
+    "tiering.delete_after_s=60",
+]
 GROWTH_MAX = {"copied bytes": 1.5, "memory of a new replica": 1.1, "memory of a broker": 1.1}
 
 
@@ -183,6 +187,18 @@ class SmallDisks(Cluster):
         readers.send(10_911 + 1_000 * self.leader(), numbers)
         step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
 
+    def create_topic(self, *sessions: str) -> None:
+        run(self.binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
+        run(self.binary, "mqtt", "bind", readers.TOPIC)
+        for name in sessions:
+            readers.subscribe(11_883, name)
+
+    def warm_up(self, count: int) -> None:
+        """A burst that leaves no history. The allocator keeps partly used pages after one, so both measurements need it."""
+        self.create_topic("warm-up")
+        self.send_numbered(range(count))
+        run(self.binary, "admin", "topic", "delete", readers.TOPIC, "--yes")
+
     def trickle(self, seconds: int) -> None:
         """Time passes for a broker only with the entries of its log."""
         ends = time.monotonic() + seconds
@@ -250,13 +266,12 @@ def history(binary: Path, server: str) -> None:
     # In a shorter history, the first replica does not have a whole window to copy.
     costs, is_measured = [], options.mib >= 10 * DISK_MIB
     cluster = SmallDisks(binary, store.endpoint)
-    cluster.settings += [SMALL_TAIL_CACHE] if is_measured else []
+    cluster.settings += MEASURED if is_measured else []
     cluster.start()
-    run(binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
+    if is_measured:
+        cluster.warm_up(BURST_MESSAGES_MAX - count // 10)
+    cluster.create_topic("failover", "replaced", "recovered", "restored")
     run(binary, "admin", "topic", "create", "trickle")
-    run(binary, "mqtt", "bind", readers.TOPIC)
-    for name in ["failover", "replaced", "recovered", "restored"]:
-        readers.subscribe(11_883, name)
 
     for numbers in [range(count // 10), range(count // 10, count)]:
         (cluster.send_with_age if is_measured else cluster.send_numbered)(numbers)
