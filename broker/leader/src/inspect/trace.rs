@@ -21,12 +21,13 @@ mod story;
 
 use std::sync::Arc;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::{LogIndex, PhysicalOffset};
 use ledgermq_edge::request::{Code, NotExecuted, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_raft_store::Group;
 use ledgermq_raft_store::store::ReadError;
-use ledgermq_state::{BrokerState, ClientHash, Command, FoundRecord, is_evicted};
+use ledgermq_state::{BrokerState, ClientHash, Command, FoundRecord, MessageType, StoredMessage, is_evicted};
 
 use self::story::Story;
 use super::Inspector;
@@ -123,7 +124,13 @@ fn begin(
         // A carried record's first place may be released: then the history begins with its copy.
         let stored_by = log_index_of(kernel, first.physical).map_err(unreadable)?;
         let index = stored_by.unwrap_or_else(|| kernel.group.oldest_index());
-        let is_first = identity == first.physical && stored_by.is_some();
+        let is_first = match (stored_by, place) {
+            (Some(_), _) => identity == first.physical,
+            (None, Some((_, entry))) if first.in_batch.is_none() => {
+                log_begins_before(kernel, earliest_store_time(stored, entry.stored_at)).map_err(unreadable)?
+            }
+            (None, _) => false,
+        };
         let state = wire::TraceState {
             next_index: index.get(),
             topic: topic.name.clone(),
@@ -138,6 +145,22 @@ fn begin(
         return Ok(Some((state, (!is_first).then_some(index.get()))));
     }
     Ok(None)
+}
+
+/// A message that became visible later has only its producer's clock.
+fn earliest_store_time(stored: &StoredMessage, visible_at: UnixMillis) -> UnixMillis {
+    let has_waited =
+        stored.properties.deliver_at_ms.is_some() || stored.message_type == MessageType::Transaction;
+    if has_waited { stored.born_at.min(visible_at) } else { visible_at }
+}
+
+fn log_begins_before(kernel: &Kernel, time: UnixMillis) -> Result<bool, ReadError> {
+    let oldest = kernel.group.oldest_index();
+    if oldest.get() == 0 {
+        return Ok(true);
+    }
+    let first = kernel.group.scan(oldest).next().transpose()?;
+    Ok(first.is_some_and(|entry| Command::decode(&entry.payload).is_ok_and(|(at, _)| at < time)))
 }
 
 fn unreadable(error: ReadError) -> Ended {

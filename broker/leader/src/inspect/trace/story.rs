@@ -27,7 +27,7 @@ use ledgermq_state::command::{AppendAudit, AppendInOrder, WithRecords};
 use ledgermq_state::{
     AppendBatches, BrokerState, CarryRecords, Command, ConsumerGroupId, DeadLetter, DeadLetterReason,
     Decision, DecisionSource, DeliveryEpoch, ExpireMessages, ExpiryCause, LeaseInOrder, LeaseMessages, Owed,
-    RelocateQueue, StoredMessage, TopicId, TopicView,
+    RelocateQueue, StoredMessage, TopicId, TopicView, is_kept,
 };
 
 pub(super) struct Story {
@@ -104,7 +104,7 @@ impl Story {
     }
 
     fn step(&mut self, page: &mut Page<'_>, command: &Command) {
-        let log_time = page.log_time;
+        let (log_time, own_topic) = (page.log_time, self.topic);
         match command {
             Command::AppendMessages(append) if append.topic == self.topic => {
                 append
@@ -120,13 +120,13 @@ impl Story {
                 messages.for_each(|m| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::StoreBatch(batch) => {
-                let messages = batch.messages.iter().filter(|(topic, _)| *topic == self.topic);
+                let messages = batch.messages.iter().filter(|(topic, _)| *topic == own_topic);
                 messages.for_each(|(_, m)| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::ConnectDevice(WithRecords { records, .. })
             | Command::PublishFromDevice(WithRecords { records, .. })
             | Command::PublishWills(WithRecords { records, .. }) => {
-                let messages = records.iter().filter(|(topic, _)| *topic == self.topic);
+                let messages = records.iter().filter(|(topic, _)| *topic == own_topic);
                 messages.for_each(|(_, m)| self.stored(page, self.visible(), m.record_at, &m.id, &m.record));
             }
             Command::AppendLite(append) if append.topic == self.topic => {
@@ -318,8 +318,23 @@ impl Story {
         RecordKind::Visible { offset: self.known.offset }
     }
 
+    /// Of a message that is in a kept file or in the bucket, the index may have no address in the log. Then the first
+    /// send before it became visible has stored it.
+    fn adopt(&mut self, at: u64, log_time: UnixMillis) -> bool {
+        let moved = self.known.records.iter().filter(|of| is_kept(PhysicalOffset(**of))).count();
+        let in_log = self.known.records.len() - moved;
+        if in_log >= moved || log_time.get() > self.known.visible_ms {
+            return false;
+        }
+        if in_log == 0 {
+            self.known.identity = at;
+        }
+        self.known.records.insert(in_log, at);
+        true
+    }
+
     fn stored(
-        &self,
+        &mut self,
         page: &mut Page<'_>,
         kind: RecordKind,
         record_at: u32,
@@ -330,7 +345,7 @@ impl Story {
             return;
         }
         let at = page.entry.payload_at.get() + u64::from(record_at);
-        if !self.known.records.contains(&at) {
+        if !self.known.records.contains(&at) && !self.adopt(at, page.log_time) {
             page.row(TraceEvent::DuplicateSend);
             return;
         }
