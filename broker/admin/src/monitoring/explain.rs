@@ -93,6 +93,7 @@ fn refine(explanation: &mut wire::Explanation, trace: &wire::TraceMessageRespons
     let end = end.filter(|(state, _)| *state != MessageState::DeadLettered || trace.next.is_none());
     if let Some((state, row)) = end {
         explanation.code = state.code().to_owned();
+        explanation.detail.clear();
         (explanation.at_ms, explanation.attempt) = (Some(row.log_time_ms), row.attempt);
         explanation.dead_letter_offset = row.dead_letter.as_ref().map(|place| place.offset);
     }
@@ -173,9 +174,11 @@ fn describe(explanation: &wire::Explanation, request: &wire::WhyRequest) -> Stri
             format!("Consumer group {group} has committed an offset after the message.")
         }
         MessageState::Consumed => {
-            format!(
-                "Consumer group {group} has acknowledged the message, or skipped it by its filter or a reset."
-            )
+            let text = format!(
+                "Consumer group {group} has acknowledged the message, or skipped it by its filter or a reset. {}",
+                explanation.detail
+            );
+            text.trim_end().to_owned()
         }
     }
 }

@@ -18,6 +18,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ledgermq_common::clock::UnixMillis;
 use ledgermq_common::names::dead_letter_topic;
 use ledgermq_common::times::date_of;
 use ledgermq_common::{QueueId, QueueOffset, features};
@@ -46,7 +47,7 @@ const BURY_INTERVAL: Duration = Duration::from_millis(500);
 const ENTRIES_PER_LOOK_MAX: usize = 64;
 /// Deliveries looked through for a message id the window does not know (any more).
 const OPEN_DELIVERIES_SEARCHED_MAX: usize = 4_096;
-/// The newest letters of a group that are looked through for one message.
+/// Letters at either end of a range that are searched for one message.
 const LETTERS_SEARCHED_MAX: u32 = 4_096;
 
 /// Moves what was delivered often enough to the dead letters, while this node leads.
@@ -113,8 +114,8 @@ pub(crate) async fn forward(delivery: &Arc<Delivery>, request: &GiveUp) -> Resul
     let EndedDelivery { queue, offset, epoch, .. } = given_up;
     let state = || delivery.kernel.state.delivery_state(consumer_group, topic, queue, offset);
     let has_letter = || {
-        let letters = find(&delivery.kernel, &subject.consumer_group.name, topic, queue, offset);
-        letters.iter().any(|letter| letter.open.is_some())
+        let found = find(&delivery.kernel, &subject.consumer_group.name, topic, queue, offset);
+        found.letters.iter().any(|letter| letter.open.is_some())
     };
     let ended = |outcome: DeliveryOutcome| -> Result<GroupResponse, Ended> {
         if !request.rejects_stale_handle || (outcome == DeliveryOutcome::AlreadyConsumed && has_letter()) {
@@ -330,14 +331,36 @@ pub(crate) struct FoundLetter {
     /// A released JSON value of `admin why`.
     pub text: String,
     /// Its time and its attempts, unless it was redriven or cannot be read.
-    pub open: Option<(ledgermq_common::clock::UnixMillis, u32)>,
+    pub open: Option<(UnixMillis, u32)>,
 }
 
-/// The dead-letter topic of a consumer group, and the letters that are searched for one message.
-fn newest(kernel: &Kernel, consumer_group: &str) -> Option<(TopicId, Vec<(QueueOffset, IndexEntry)>)> {
+#[derive(Default)]
+pub(crate) struct FoundLetters {
+    pub letters: Vec<FoundLetter>,
+    /// The number of letters that may be of the message, and were not read.
+    pub unsearched: u64,
+}
+
+fn newest(kernel: &Kernel, consumer_group: &str) -> Option<Vec<(QueueOffset, IndexEntry)>> {
     let (letters, queue) = kernel.state.dead_letters_of(consumer_group)?;
     let from = kernel.state.queue_bounds(letters, queue)?.end.saturating_sub(LETTERS_SEARCHED_MAX.into());
-    Some((letters, kernel.state.range(letters, queue, QueueOffset(from), LETTERS_SEARCHED_MAX)))
+    Some(kernel.state.range(letters, queue, QueueOffset(from), LETTERS_SEARCHED_MAX))
+}
+
+/// The first and the last letters since a time, and the number of those between them.
+fn both_ends_since(
+    kernel: &Kernel,
+    (letters, queue): (TopicId, QueueId),
+    since: UnixMillis,
+) -> Option<(Vec<(QueueOffset, IndexEntry)>, u64)> {
+    let (start, end) =
+        (kernel.state.offset_at(letters, queue, since)?, kernel.state.queue_bounds(letters, queue)?.end);
+    let first_end = start.get() + u64::from(LETTERS_SEARCHED_MAX);
+    let last_start = first_end.max(end.saturating_sub(LETTERS_SEARCHED_MAX.into()));
+    let mut entries = kernel.state.range(letters, queue, start, LETTERS_SEARCHED_MAX);
+    entries.retain(|(at, _)| at.get() < last_start);
+    entries.extend(kernel.state.range(letters, queue, QueueOffset(last_start), LETTERS_SEARCHED_MAX));
+    Some((entries, last_start - first_end))
 }
 
 /// Where a message was that now exists only in one of the newest dead letters of a consumer group.
@@ -347,7 +370,7 @@ pub(crate) fn former_place(
     topic: TopicId,
     message_id: &str,
 ) -> Result<Option<(QueueId, QueueOffset)>, Refused> {
-    let entries = newest(kernel, consumer_group).map(|(_, entries)| entries).unwrap_or_default();
+    let entries = newest(kernel, consumer_group).unwrap_or_default();
     for (place, &(_, entry)) in entries.iter().enumerate().rev() {
         // One pass requests all downloads, where reading them in order would request one.
         let request_older = |_: &Refused| {
@@ -364,18 +387,25 @@ pub(crate) fn former_place(
     Ok(None)
 }
 
-/// The letters of one message of a consumer group, among the newest.
+/// The letters of one message of a consumer group. None is older than its message, so a recent message needs no
+/// evicted letter.
 pub(crate) fn find(
     kernel: &Kernel,
     consumer_group: &str,
     topic: TopicId,
     queue: QueueId,
     offset: QueueOffset,
-) -> Vec<FoundLetter> {
-    let Some((letters, entries)) = newest(kernel, consumer_group) else { return Vec::new() };
-    entries
+) -> FoundLetters {
+    let Some(place @ (letters, _)) = kernel.state.dead_letters_of(consumer_group) else {
+        return FoundLetters::default();
+    };
+    let since = kernel.state.locate(topic, queue, offset).map_or(UnixMillis(0), |entry| entry.stored_at);
+    let (entries, unsearched) = both_ends_since(kernel, place, since).unwrap_or_default();
+    let letters = entries
         .into_iter()
+        .take_while(|_| !misses::any())
         .filter_map(|(at, entry)| {
+            read_ahead(kernel, entry);
             let letter = match letter_at(kernel, entry) {
                 Ok(letter) => letter?,
                 Err(error) => {
@@ -397,7 +427,8 @@ pub(crate) fn find(
                 FoundLetter { offset: at, text, open: (!is_redriven).then_some((letter.at, letter.attempts)) }
             })
         })
-        .collect()
+        .collect();
+    FoundLetters { letters, unsearched }
 }
 
 /// Gives letters back to their consumer group; how many were, and were not given back before. If some cannot be

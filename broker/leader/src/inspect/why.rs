@@ -15,7 +15,7 @@ use ledgermq_state::{
 
 use super::Inspector;
 use crate::coordinator::members;
-use crate::delivery::dead_letters;
+use crate::delivery::dead_letters::{self, FoundLetters};
 use crate::messages::ends;
 use crate::messages::message_query::{place_of, with_id, with_id_anywhere};
 
@@ -232,7 +232,8 @@ impl Investigation<'_> {
         if let Some(at) = group_offset {
             self.fact("group's offset in the queue", at);
         }
-        let letters = dead_letters::find(&inspector.kernel, &group.name, topic, queue, offset);
+        let FoundLetters { letters, unsearched } =
+            dead_letters::find(&inspector.kernel, &group.name, topic, queue, offset);
         for letter in &letters {
             self.fact("dead letter", &letter.text);
         }
@@ -264,7 +265,16 @@ impl Investigation<'_> {
                 "consumed: acknowledged by the group, or passed over because it did not match its filter",
             ),
         };
-        let Some(letter) = letters.last() else { return (consumed.0, consumed.1.to_owned()) };
+        let Some(letter) = letters.last() else {
+            if unsearched == 0 || consumed.0 != MessageState::Consumed {
+                return (consumed.0, consumed.1.to_owned());
+            }
+            self.explanation.detail = format!(
+                "It may also be one of {unsearched} dead letters that were not searched; `ledgermq dlq show` \
+                 searches all."
+            );
+            return (consumed.0, format!("{}. {}", consumed.1, self.explanation.detail));
+        };
         let verdict = format!("the group gave it up: {}", letter.text);
         let Some((at, attempts)) = letter.open else { return (consumed.0, verdict) };
         self.explanation.dead_letter_offset = Some(letter.offset.get());

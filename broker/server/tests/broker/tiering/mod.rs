@@ -1,5 +1,6 @@
 //! Messages that only a bucket has. A directory is the bucket here; `operations/deployment/tiering.py` uses MinIO.
 
+mod explanations;
 mod local_first;
 mod read_ahead;
 

@@ -1,0 +1,85 @@
+//! `why` and `trace` for evicted messages, and beside evicted dead letters.
+
+use std::ops::Range;
+
+use ledgermq_proto::admin::TraceMessageRequest;
+use ledgermq_state::SearchKey;
+
+use super::*;
+
+const LETTERS: &str = "%DLQ%billing";
+
+fn set_window(bed: &mut Bed, window: &str) {
+    bed.restart(|config| window.clone_into(&mut config.tiering.local_window));
+}
+
+fn send_and_give_up(bed: &Bed, numbers: Range<usize>) {
+    let count = bed.send(TOPIC, numbers).len();
+    let (received, client) = (bed.receive(TOPIC, "billing", count), bed.client());
+    for part in received.chunks(100) {
+        let forwards = part.iter().map(|failed| client.forward(TOPIC, "billing", handle(failed), id(failed)));
+        let codes = bed.runtime.block_on(futures_util::future::join_all(forwards));
+        assert!(codes.iter().all(|code| *code == Code::Ok), "{codes:?}");
+    }
+}
+
+fn verdict(bed: &Bed, id: &str) -> String {
+    let why = format!("/v1/topics/{TOPIC}/messages/{id}/why?consumer_group=billing");
+    admin(bed.leader(), "GET", &why, &Value::Null)["parts"][0]["verdict"].to_string()
+}
+
+fn trace(bed: &Bed, id: &str) -> (Vec<String>, Option<u64>) {
+    let request = TraceMessageRequest { message_id: id.to_owned(), topic: TOPIC.to_owned(), from: None };
+    let call = async { crate::support::admin(&bed.cluster, 0).await.trace_message(request).await };
+    let trace = bed.runtime.block_on(call).expect("a trace").into_inner();
+    (trace.rows.into_iter().map(|row| row.what).collect(), trace.history_from)
+}
+
+#[test]
+fn the_trace_of_an_evicted_message_tells_its_send_from_a_retry() {
+    let bed = Bed::start(1, |_| {});
+    let twice = vec![message(TOPIC, "retried", "paid"); 2];
+    bed.runtime.block_on(bed.client().try_send(twice)).expect("sent");
+    let (state, mut sent) = (bed.leader().hosted().state().clone(), 0);
+    let topic = state.topic(TOPIC).expect("a topic").id;
+    eventually("the index to forget the address in the log", || {
+        sent += bed.send(TOPIC, sent..sent + 300).len();
+        await_eviction(bed.leader(), TOPIC, sent + 1);
+        state.search(topic, SearchKey::MessageId("retried"), PhysicalOffset(0), 1).is_empty().then_some(())
+    });
+
+    assert_eq!(trace(&bed, "retried"), (["stored", "sent again"].map(str::to_owned).to_vec(), None));
+}
+
+#[test]
+fn why_needs_no_dead_letters_that_are_older_than_the_message() {
+    let mut bed = Bed::start(1, |_| {});
+    send_and_give_up(&bed, 0..10);
+    await_eviction(bed.leader(), LETTERS, 10);
+    set_window(&mut bed, "1h");
+    bed.set_mounted(false);
+    send_and_give_up(&bed, 10..20);
+
+    let verdict = verdict(&bed, "id-15");
+    assert!(verdict.contains("the group gave it up"), "{verdict}");
+}
+
+#[test]
+fn why_finds_an_old_dead_letter_or_says_that_it_has_not_searched_all() {
+    let mut bed = Bed::start(1, |config| "1h".clone_into(&mut config.tiering.local_window));
+    send_and_give_up(&bed, 0..9_000);
+    set_window(&mut bed, "1s");
+    await_eviction(bed.leader(), LETTERS, 9_000);
+    bed.restart(|_| {});
+
+    for (id, expected) in [
+        ("id-1", "the group gave it up"),
+        ("id-4500", "one of 808 dead letters that were not searched"),
+        ("id-8999", "the group gave it up"),
+    ] {
+        let verdict = verdict(&bed, id);
+        assert!(verdict.contains(expected), "{id}: {verdict}");
+    }
+    let downloads = metric(bed.leader(), "ledgermq_tiering_downloads_total");
+    assert!(downloads < 150, "{downloads} downloads");
+}
