@@ -141,6 +141,14 @@ async fn commands_tell_what_they_did_and_what_is_wrong_with_what_was_typed() -> 
     let why = told(&bed, "admin why twins order-7 dying")?;
     ensure!(why.contains("Several records have this id"), "{why}");
 
+    let letters = told(&bed, "admin dlq list dying")?;
+    let last = letters.lines().last().and_then(|row| row.split(' ').next()).unwrap_or_default();
+    ensure!(told(&bed, &format!("admin dlq list dying --from {last}"))?.lines().count() == 2, "{letters}");
+    let redriven = told(&bed, &format!("admin dlq redrive dying --from {last}"))?;
+    ensure!(redriven.contains("redrove 1 of 1 "), "{redriven}");
+    refused(&bed, "admin dlq list dying --from misspelt:0", "broker group misspelt does not exist")?;
+    refused(&bed, "admin dlq redrive dying --from 7", "expected a broker group and an offset")?;
+
     told(&bed, "admin group delete billing")?;
     refused(&bed, "admin group delete billing", "consumer group billing does not exist")?;
     bed.passed().await

@@ -30,6 +30,9 @@ pub enum DeadLetterCommand {
         /// Maximum number of dead letters.
         #[arg(long, default_value_t = 100)]
         max: usize,
+        /// Start at this position, for example after dead letters that cannot be read.
+        #[arg(long, value_name = "GROUP:OFFSET", value_parser = position)]
+        from: Option<wire::Cursor>,
     },
     /// Show one dead letter with its body.
     Show {
@@ -50,6 +53,9 @@ pub enum DeadLetterCommand {
         /// Count the matching dead letters without redriving them.
         #[arg(long)]
         dry_run: bool,
+        /// Start at this position, for example after dead letters that cannot be read.
+        #[arg(long, value_name = "GROUP:OFFSET", value_parser = position)]
+        from: Option<wire::Cursor>,
     },
 }
 
@@ -60,8 +66,9 @@ pub async fn run(
     is_script: bool,
 ) -> anyhow::Result<(String, Value)> {
     match command {
-        DeadLetterCommand::List { consumer_group, filters, max } => {
-            let listed = list(admin, consumer_group.clone(), &parse(&filters)?, max).await?;
+        DeadLetterCommand::List { consumer_group, filters, max, from } => {
+            let pages = Pages::starting_at(admin, consumer_group.clone(), from).await?;
+            let listed = list(admin, pages, &parse(&filters)?, max).await?;
             let is_empty = listed.1.as_array().is_none_or(Vec::is_empty);
             if is_empty && !is_script {
                 must_exist(admin, &consumer_group).await?;
@@ -69,8 +76,9 @@ pub async fn run(
             Ok(listed)
         }
         DeadLetterCommand::Show { consumer_group, letter } => show(admin, consumer_group, &letter).await,
-        DeadLetterCommand::Redrive { consumer_group, filters, rate, dry_run } => {
-            let redriven = redrive(admin, consumer_group.clone(), &parse(&filters)?, rate, dry_run).await?;
+        DeadLetterCommand::Redrive { consumer_group, filters, rate, dry_run, from } => {
+            let pages = Pages::starting_at(admin, consumer_group.clone(), from).await?;
+            let redriven = redrive(admin, pages, &parse(&filters)?, rate, dry_run).await?;
             if redriven.1["matched"] == 0 && !is_script {
                 must_exist(admin, &consumer_group).await?;
             }
@@ -81,12 +89,11 @@ pub async fn run(
 
 async fn list(
     admin: &Admin,
-    consumer_group: String,
+    mut pages: Pages,
     filters: &[Filter],
     max: usize,
 ) -> anyhow::Result<(String, Value)> {
     let mut letters = Vec::new();
-    let mut pages = Pages::of(consumer_group);
     while let Some(page) = pages.next(admin).await? {
         letters.extend(page.into_iter().filter(|letter| filters.iter().all(|filter| filter.holds(letter))));
         if letters.len() >= max {
@@ -118,12 +125,16 @@ async fn must_exist(admin: &Admin, consumer_group: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn position(text: &str) -> Result<wire::Cursor, &'static str> {
+    let parts = text.rsplit_once(':').and_then(|(group, offset)| Some((group, offset.parse().ok()?)));
+    let (group, offset) = parts.ok_or("expected a broker group and an offset, such as group-1:0")?;
+    Ok(wire::Cursor { group: group.to_owned(), offset })
+}
+
 /// Where the letter lies: as it is written, or that of the message with this id.
 async fn find(admin: &Admin, consumer_group: &str, letter: &str) -> anyhow::Result<wire::Cursor> {
-    if let Some((group, offset)) = letter.rsplit_once(':')
-        && let Ok(offset) = offset.parse()
-    {
-        return Ok(wire::Cursor { group: group.to_owned(), offset });
+    if let Ok(position) = position(letter) {
+        return Ok(position);
     }
     let mut pages = Pages::of(consumer_group.to_owned());
     let (mut found, mut count) = (None, 0);
@@ -188,7 +199,7 @@ async fn ends_of(admin: &Admin, consumer_group: &str, letter: &wire::DeadLetter)
 
 async fn redrive(
     admin: &Admin,
-    consumer_group: String,
+    mut pages: Pages,
     filters: &[Filter],
     rate: u32,
     dry_run: bool,
@@ -198,8 +209,12 @@ async fn redrive(
     let mut pace = tokio::time::interval(Duration::from_secs(1) * batch as u32 / rate);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut matched, mut redriven, mut rejection) = (0usize, 0u64, None);
-    let mut pages = Pages::of(consumer_group.clone());
-    while let Some(page) = pages.next(admin).await? {
+    let consumer_group = pages.consumer_group.clone();
+    let after = |redriven: u64, error: anyhow::Error| match redriven {
+        0 => error,
+        _ => error.context(format!("{redriven} dead letters were redriven before this error")),
+    };
+    while let Some(page) = pages.next(admin).await.map_err(|error| after(redriven, error))? {
         let wanted: Vec<wire::DeadLetter> = page
             .into_iter()
             .filter(|letter| !letter.redriven && filters.iter().all(|filter| filter.holds(letter)))
@@ -221,7 +236,7 @@ async fn redrive(
                 Err(error) if error.to_string().contains("cannot be redriven") => {
                     rejection = rejection.or(Some(error))
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(after(redriven, error.into())),
             }
         }
     }
@@ -250,6 +265,22 @@ impl Pages {
         Self { consumer_group, from: None, is_done: false }
     }
 
+    async fn starting_at(
+        admin: &Admin,
+        consumer_group: String,
+        from: Option<wire::Cursor>,
+    ) -> anyhow::Result<Self> {
+        // The broker would begin with the next name.
+        if let Some(wire::Cursor { group, .. }) = &from {
+            let groups = admin.cluster_status(wire::ClusterStatusRequest {}).await?.groups;
+            ensure!(
+                groups.iter().any(|known| known.name == *group),
+                "--from: broker group {group} does not exist; see `ledgermq cluster status`"
+            );
+        }
+        Ok(Self { from, ..Self::of(consumer_group) })
+    }
+
     async fn next(&mut self, admin: &Admin) -> anyhow::Result<Option<Vec<wire::DeadLetter>>> {
         if self.is_done {
             return Ok(None);
@@ -259,7 +290,14 @@ impl Pages {
             from: self.from.take(),
             ..wire::ListDeadLettersRequest::default()
         };
-        let page = admin.list_dead_letters(request).await?;
+        let page = admin.list_dead_letters(request).await.inspect_err(|error| {
+            if error.to_string().contains("cannot be read") {
+                output::note(format_args!(
+                    "to reach the later dead letters, use `dlq list` or `dlq redrive` with --from GROUP:OFFSET, or \
+                     `dlq show` with a position"
+                ));
+            }
+        })?;
         self.is_done = page.next.is_none();
         self.from = page.next;
         Ok(Some(page.letters))
