@@ -86,7 +86,11 @@ class Proxy:
             def log_message(self, *_: object) -> None:
                 pass
 
-        server = ThreadingHTTPServer(("127.0.0.1", PROXY_PORT), Handler)
+        class Server(ThreadingHTTPServer):
+            # With the default of 5, parallel downloads wait for retransmissions.
+            request_queue_size = 512
+
+        server = Server(("127.0.0.1", PROXY_PORT), Handler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
 
     def relay(self, request: BaseHTTPRequestHandler) -> None:
