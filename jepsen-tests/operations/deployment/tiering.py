@@ -9,7 +9,9 @@ import re
 import shutil
 import time
 import urllib.request
+from collections import deque
 from pathlib import Path
+from statistics import fmean
 
 import bucket
 import readers
@@ -29,21 +31,13 @@ TIERED = [
 ]
 BODY_BYTES = MIB // 4
 DISK_MIB = 224
-# A broker keeps the ids of this period in memory and on its disk, so they grow with the rate and not with the history.
-ID_WINDOW_S = 600
-# The ids of more messages would fill the disk.
-BURST_MESSAGES_MAX = 2_100_000
-# They fill the window and several segments, so a new replica starts from a snapshot without the older ids.
-RECENT_MESSAGES = 131_072
-# A broker releases its free memory once a minute.
-MEMORY_RELEASE_S = 130
-MEASURED = [
-    # The default cache is full after any history, and its memory varies by more than the limit of the growth.
-    f"storage.tail_cache_bytes={MIB}",
-    # The objects of the warm-up go before the first measurement.
-    "tiering.delete_after_s=60",
-]
-GROWTH_MAX = {"copied bytes": 1.5, "memory of a new replica": 1.1, "memory of a broker": 1.1}
+# A broker keeps the ids of the last ten minutes, so its memory also depends on the rate of sends. The load is
+# therefore steady, and its first tenth lasts longer than that. With a shorter one, the ids count as growth.
+TENTH_S = 660
+# A broker releases its free memory once in this period. In between it keeps up to 70 MiB of it.
+SAMPLED_S = 60
+BURSTS_PER_S = 4
+COPY_GROWTH_MAX, MEMORY_GROWTH_MAX = 1.5, 1.1
 
 
 def tiering_of(cluster: Cluster) -> dict[str, object]:
@@ -183,37 +177,20 @@ class SmallDisks(Cluster):
         status = Path(f"/proc/{self.processes[node].pid}/status").read_text()
         return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) * 1024
 
-    def send_numbered(self, numbers: range) -> None:
-        readers.send(10_911 + 1_000 * self.leader(), numbers)
+    def send_steadily(self, numbers: range, seconds: int) -> list[int]:
+        """Returns the memory of each node after its last release of free memory."""
+        self.lead(1)
+        began, bursts = time.monotonic(), max(1, seconds * BURSTS_PER_S)
+        samples: deque[list[int]] = deque(maxlen=SAMPLED_S * BURSTS_PER_S)
+        for burst in range(bursts):
+            time.sleep(max(0, began + burst / BURSTS_PER_S - time.monotonic()))
+            readers.send(11_911, numbers[len(numbers) * burst // bursts : len(numbers) * (burst + 1) // bursts])
+            samples.append([self.memory(node) for node in self.nodes])
         step(f"{numbers.stop} messages are stored on disks of {DISK_MIB} MiB")
-
-    def create_topic(self, *sessions: str) -> None:
-        run(self.binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
-        run(self.binary, "mqtt", "bind", readers.TOPIC)
-        for name in sessions:
-            readers.subscribe(11_883, name)
-
-    def warm_up(self, count: int) -> None:
-        """A burst that leaves no history. The allocator keeps partly used pages after one, so both measurements need it."""
-        self.create_topic("warm-up")
-        self.send_numbered(range(count))
-        run(self.binary, "admin", "topic", "delete", readers.TOPIC, "--yes")
-
-    def trickle(self, seconds: int) -> None:
-        """Time passes for a broker only with the entries of its log."""
-        ends = time.monotonic() + seconds
-        while time.monotonic() < ends:
-            run(self.binary, "send", "--topic", "trickle", "--body", "x")
-            time.sleep(1)
-
-    def send_with_age(self, numbers: range) -> None:
-        """Afterwards the recent load is the same, however many messages there were."""
-        old = numbers[:-RECENT_MESSAGES]
-        for first in range(0, len(old), BURST_MESSAGES_MAX):
-            self.send_numbered(old[first : first + BURST_MESSAGES_MAX])
-            self.trickle(ID_WINDOW_S)
-        self.send_numbered(numbers[-RECENT_MESSAGES:])
-        self.trickle(MEMORY_RELEASE_S)
+        for node, used in zip(self.nodes, zip(*samples)):
+            role = "leads" if node == self.leader() else "follows"
+            step(f"  node {node} {role}, and uses {min(used) / MIB:.1f} MiB of memory, {fmean(used) / MIB:.1f} on average")
+        return [min(used) for used in zip(*samples)]
 
     def show_metadata(self) -> None:
         """The files that grow with the history. A snapshot from another node would include the recent ids."""
@@ -223,11 +200,8 @@ class SmallDisks(Cluster):
         evicted = f"{part.get('topic_evicted_messages', 0)} messages in {part.get('objects', 0)} objects"
         step(f"  {evicted} take {sizes[0]} bytes in a snapshot, and {sizes[1]} in the checkpoint")
 
-    def replace(self, node: int, settle_s: int) -> dict[str, float]:
-        """Returns what a replacement costs, and the memory of the brokers before it."""
-        used = [self.memory(each) for each in self.nodes]
-        step(f"  the nodes use {[each // MIB for each in used]} MiB of memory; {self.leader()} leads")
-        self.show_metadata()
+    def replace(self, node: int) -> float:
+        """Returns the bytes that the new replica has copied."""
         self.wipe(node)
         self.start()
         self.lead(node)
@@ -235,10 +209,7 @@ class SmallDisks(Cluster):
         copied = self.metric(node, "ledgermq_commitlog_written_bytes_total")
         copied += sum({(found := path.stat()).st_ino: found.st_size for path in files if path.exists()}.values())
         step(f"  node {node} copied {copied / MIB:.0f} MiB, and uses {self.memory(node) / MIB:.0f} MiB of memory")
-        self.trickle(settle_s)
-        memory = self.memory(node)
-        step(f"  after {settle_s} s it uses {memory / MIB:.0f} MiB")
-        return {"copied bytes": copied, "memory of a new replica": memory, "memory of a broker": max(used)}
+        return copied
 
     def read_everything(self, name: str, node: int, count: int) -> None:
         port = 10_000 + 1_000 * node
@@ -264,18 +235,26 @@ class SmallDisks(Cluster):
 def history(binary: Path, server: str) -> None:
     store, count = Bucket(server, data=options.dir), options.mib * MIB // readers.BODY_BYTES
     # In a shorter history, the first replica does not have a whole window to copy.
-    costs, is_measured = [], options.mib >= 10 * DISK_MIB
+    is_measured = options.mib >= 10 * DISK_MIB
     cluster = SmallDisks(binary, store.endpoint)
-    cluster.settings += MEASURED if is_measured else []
     cluster.start()
-    if is_measured:
-        cluster.warm_up(BURST_MESSAGES_MAX - count // 10)
-    cluster.create_topic("failover", "replaced", "recovered", "restored")
-    run(binary, "admin", "topic", "create", "trickle")
+    run(binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
+    run(binary, "mqtt", "bind", readers.TOPIC)
+    for name in ["failover", "replaced", "recovered", "restored"]:
+        readers.subscribe(11_883, name)
 
-    for numbers in [range(count // 10), range(count // 10, count)]:
-        (cluster.send_with_age if is_measured else cluster.send_numbered)(numbers)
-        costs.append(cluster.replace(3, MEMORY_RELEASE_S if is_measured else 0))
+    def send_percent(start: int, end: int) -> list[int]:
+        seconds = (end - start) * options.tenth_s // 10 if is_measured else 0
+        return cluster.send_steadily(range(count * start // 100, count * end // 100), seconds)
+
+    # A node that has sent or installed a snapshot keeps some buffers, so a replacement precedes both measurements.
+    send_percent(0, 8)
+    copied = [cluster.replace(3)]
+    memory = []
+    for start, end in [(8, 10), (10, 100)]:
+        memory.append(send_percent(start, end))
+        cluster.show_metadata()
+    copied.append(cluster.replace(3))
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))
 
@@ -309,9 +288,9 @@ def history(binary: Path, server: str) -> None:
     cluster.read_everything("restored", 1, count)
 
     if is_measured:
-        growth = {name: costs[1][name] / first for name, first in costs[0].items()}
-        step(f"with ten times the history: {growth}")
-        check(all(growth[name] <= limit for name, limit in GROWTH_MAX.items()), f"the limits are {GROWTH_MAX}")
+        check(copied[1] <= COPY_GROWTH_MAX * copied[0], f"the copy grew by more than {COPY_GROWTH_MAX}: {copied}")
+        growth = [after / before for before, after in zip(*memory)]
+        check(max(growth) <= MEMORY_GROWTH_MAX, f"the nodes' memory grew by more than {MEMORY_GROWTH_MAX}: {growth}")
 
 
 def test() -> None:
@@ -327,6 +306,7 @@ if __name__ == "__main__":
     parser.add_argument("--server", choices=bucket.PROGRAMS, default="minio")
     parser.add_argument("--mib", type=int, default=64, help=f"of history; {20 * DISK_MIB} is twenty times a disk")
     parser.add_argument("--dir", type=Path, default=WORK / "bucket", help="for the bucket; by default it is in memory")
+    parser.add_argument("--tenth-s", type=int, default=TENTH_S, help="to send a tenth of a history of ten disks or more")
     options = parser.parse_args()
     sandbox.require("curl", bucket.PROGRAMS[options.server])
     sandbox.main(test, bridge=False)
