@@ -1,27 +1,11 @@
 //! `why` and `trace` for evicted messages, and beside evicted dead letters.
 
-use std::ops::Range;
-
 use ledgermq_proto::admin::TraceMessageRequest;
 use ledgermq_state::SearchKey;
 
 use super::*;
 
 const LETTERS: &str = "%DLQ%billing";
-
-fn set_window(bed: &mut Bed, window: &str) {
-    bed.restart(|config| window.clone_into(&mut config.tiering.local_window));
-}
-
-fn send_and_give_up(bed: &Bed, numbers: Range<usize>) {
-    let count = bed.send(TOPIC, numbers).len();
-    let (received, client) = (bed.receive(TOPIC, "billing", count), bed.client());
-    for part in received.chunks(100) {
-        let forwards = part.iter().map(|failed| client.forward(TOPIC, "billing", handle(failed), id(failed)));
-        let codes = bed.runtime.block_on(futures_util::future::join_all(forwards));
-        assert!(codes.iter().all(|code| *code == Code::Ok), "{codes:?}");
-    }
-}
 
 fn verdict(bed: &Bed, id: &str) -> String {
     let why = format!("/v1/topics/{TOPIC}/messages/{id}/why?consumer_group=billing");
@@ -54,11 +38,11 @@ fn the_trace_of_an_evicted_message_tells_its_send_from_a_retry() {
 #[test]
 fn why_needs_no_dead_letters_that_are_older_than_the_message() {
     let mut bed = Bed::start(1, |_| {});
-    send_and_give_up(&bed, 0..10);
+    bed.send_and_give_up(0..10);
     await_eviction(bed.leader(), LETTERS, 10);
-    set_window(&mut bed, "1h");
+    bed.set_window("1h");
     bed.set_mounted(false);
-    send_and_give_up(&bed, 10..20);
+    bed.send_and_give_up(10..20);
 
     let verdict = verdict(&bed, "id-15");
     assert!(verdict.contains("the group gave it up"), "{verdict}");
@@ -67,8 +51,8 @@ fn why_needs_no_dead_letters_that_are_older_than_the_message() {
 #[test]
 fn why_finds_an_old_dead_letter_or_says_that_it_has_not_searched_all() {
     let mut bed = Bed::start(1, |config| "1h".clone_into(&mut config.tiering.local_window));
-    send_and_give_up(&bed, 0..9_000);
-    set_window(&mut bed, "1s");
+    bed.send_and_give_up(0..9_000);
+    bed.set_window("1s");
     await_eviction(bed.leader(), LETTERS, 9_000);
     bed.restart(|_| {});
 

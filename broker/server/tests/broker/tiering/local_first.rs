@@ -15,7 +15,7 @@ fn create(bed: &Bed, topic: &str, message_type: &str, queues: u32) {
 
 /// New messages stay local from now on.
 fn widen_window(bed: &mut Bed) {
-    bed.restart(|config| "1h".clone_into(&mut config.tiering.local_window));
+    bed.set_window("1h");
 }
 
 fn await_evicted(bed: &Bed, topic: &str, count: u64) {

@@ -172,6 +172,23 @@ impl Bed {
         received
     }
 
+    fn set_window(&mut self, window: &str) {
+        self.restart(|config| window.clone_into(&mut config.tiering.local_window));
+    }
+
+    /// Makes new messages dead letters of the consumer group `billing`, and returns them.
+    fn send_and_give_up(&self, numbers: std::ops::Range<usize>) -> Vec<Message> {
+        let count = self.send(TOPIC, numbers).len();
+        let (received, client) = (self.receive(TOPIC, "billing", count), self.client());
+        for part in received.chunks(100) {
+            let forwards =
+                part.iter().map(|failed| client.forward(TOPIC, "billing", handle(failed), id(failed)));
+            let codes = self.runtime.block_on(futures_util::future::join_all(forwards));
+            assert!(codes.iter().all(|code| *code == Code::Ok), "{codes:?}");
+        }
+        received
+    }
+
     fn pull(&self, topic: &str, offset: i64) -> (Code, Vec<String>) {
         let pull = Pull { offset, ..Pull::default() };
         let (code, messages, _) = self.runtime.block_on(self.client().pull(topic, "pullers", pull));

@@ -17,7 +17,7 @@ const DOWNLOADS_MAX: u64 = 60;
 
 /// Evicts a topic in one round, so that it has one section, and empties the cache.
 fn evict(bed: &mut Bed, topic: &str, count: usize) {
-    bed.restart(|config| "1s".clone_into(&mut config.tiering.local_window));
+    bed.set_window("1s");
     await_eviction(bed.leader(), topic, count);
     bed.restart(|_| {});
 }
@@ -62,13 +62,7 @@ fn an_event_stream_reads_ahead() {
 #[test]
 fn the_list_of_dead_letters_reads_ahead() {
     let mut bed = start();
-    bed.send(TOPIC, 0..MESSAGES);
-    let (received, client) = (bed.receive(TOPIC, "billing", MESSAGES), bed.client());
-    for part in received.chunks(100) {
-        let forwards = part.iter().map(|failed| client.forward(TOPIC, "billing", handle(failed), id(failed)));
-        let codes = bed.runtime.block_on(futures_util::future::join_all(forwards));
-        assert!(codes.iter().all(|code| *code == Code::Ok), "{codes:?}");
-    }
+    let received = bed.send_and_give_up(0..MESSAGES);
     evict(&mut bed, "%DLQ%billing", MESSAGES);
 
     let mut request = ledgermq_proto::admin::ListDeadLettersRequest {
