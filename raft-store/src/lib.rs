@@ -35,6 +35,7 @@ pub mod io;
 pub mod machine;
 pub mod offline;
 mod offload;
+mod payload_arena;
 mod position;
 mod raft;
 mod raft_thread;
