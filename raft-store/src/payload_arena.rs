@@ -4,15 +4,14 @@
 //! buffer alive, or a page of the allocator that is otherwise free, and resident memory would rise far above the
 //! cache's budget. Chunks are freed in the order in which they were filled.
 //!
-//! A slice of a payload keeps its chunk alive, so readers get a copy of a small record, and a state machine copies
-//! what it keeps.
+//! A slice of a payload keeps its chunk alive, so readers get a copy of a record, and a state machine copies what it
+//! keeps.
 
 use bytes::{Bytes, BytesMut};
 
 const CHUNK_BYTES: usize = 1 << 20;
 /// A larger payload fills most of its own buffer, and is not copied.
 const PACKED_BYTES_MAX: usize = CHUNK_BYTES / 4;
-const DETACHED_BYTES_MAX: usize = CHUNK_BYTES / 16;
 
 #[derive(Debug, Default)]
 pub struct PayloadArena {
@@ -33,9 +32,9 @@ impl PayloadArena {
     }
 }
 
-/// Copies a small record that shares its buffer. A stalled consumer can hold a record for a long time.
+/// Copies a record that may lie in a chunk. A stalled consumer can hold a record for a long time.
 pub fn detach(record: Bytes) -> Bytes {
-    if record.len() > DETACHED_BYTES_MAX || record.is_unique() {
+    if record.len() > PACKED_BYTES_MAX || record.is_unique() {
         return record;
     }
     Bytes::copy_from_slice(&record)

@@ -267,14 +267,17 @@ async fn a_record_that_was_read_does_not_change_with_its_file() {
 
 #[tokio::test]
 async fn neither_the_tail_cache_nor_a_reader_keeps_a_shared_buffer_alive() {
-    let store = open_with(&SimulatedDisk::new(1), config()).unwrap();
-    let received = entry(0, 1, 128 << 10);
-    let first = NewEntry { payload: received.payload.slice(..2000), ..received.clone() };
+    let config = StoreConfig { tail_cache_bytes_max: 1 << 20, ..in_segments() };
+    let store = open_with(&SimulatedDisk::new(1), config).unwrap();
+    let received = entry(0, 1, 512 << 10);
+    let first = NewEntry { payload: received.payload.slice(..256 << 10), ..received.clone() };
     let places = append(&store, vec![first]).await.unwrap();
-
-    let record = store.read_bytes(places[0], 100).unwrap();
-    assert_eq!(record, received.payload[..100]);
-    assert!(store.read_in_memory(LogIndex(0)..LogIndex(1), 4096).is_some());
+    assert!(store.read_in_memory(LogIndex(0)..LogIndex(1), 1 << 20).is_some());
     assert!(received.payload.is_unique(), "the cache holds the receive buffer");
-    assert!(record.is_unique(), "the reader holds a chunk of the cache");
+
+    for len in [100, 70_000, 256 << 10] {
+        let record = store.read_bytes(places[0], len).unwrap();
+        assert!(record == received.payload[..len as usize]);
+        assert!(record.is_unique(), "a record of {len} bytes holds a chunk of the cache");
+    }
 }
