@@ -82,3 +82,18 @@ pub(crate) fn keep_releasing() -> std::io::Result<()> {
     };
     std::thread::Builder::new().name("memory".to_owned()).spawn(timer).map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn mimalloc_is_built_without_large_pages() {
+        unsafe extern "C" {
+            safe fn mi_good_size(size: usize) -> usize;
+        }
+        // With them, the size would be rounded up to its class, 320 KiB.
+        assert!(
+            mi_good_size(260 << 10) < 320 << 10,
+            "the flags of .cargo/config.toml did not reach the C compiler"
+        );
+    }
+}
