@@ -35,7 +35,6 @@ pub mod io;
 pub mod machine;
 pub mod offline;
 mod offload;
-mod payload_arena;
 mod position;
 mod raft;
 mod raft_thread;

@@ -1,4 +1,4 @@
-//! The newest entries, in memory.
+//! The newest entries, in memory, as the same bytes that arrived.
 //!
 //! Consensus reads every entry back, once per follower and once to apply it; that is served from
 //! here. An entry leaves when it is flushed, applied *and* beyond the budget; when applying falls

@@ -21,7 +21,6 @@ use tokio::sync::{Notify, Semaphore, watch};
 use crate::frame::{self, FrameHeader, LogName};
 use crate::io::Disk;
 use crate::machine::EntryId;
-use crate::payload_arena::PayloadArena;
 use crate::position::LogPosition;
 use crate::room::LogRoom;
 use crate::segment::{self, Segment};
@@ -57,8 +56,6 @@ pub struct CommitLog {
     /// Notified when the log continues in a new segment.
     pub rolled: Notify,
     inner: Mutex<Inner>,
-    /// Has its own lock, so that readers do not wait for a copy.
-    arena: Mutex<PayloadArena>,
     read_ahead: ReadAhead,
     checksums: Checksums,
     /// Segments whose table of points is complete in memory and not on the disk.
@@ -139,7 +136,6 @@ impl CommitLog {
             config,
             rolled: Notify::new(),
             inner: Mutex::new(inner),
-            arena: Mutex::default(),
             read_ahead: ReadAhead::default(),
             checksums: Checksums::default(),
             unsaved_tables: Mutex::default(),
@@ -152,17 +148,16 @@ impl CommitLog {
     /// order of the queue is the order of the log.
     pub fn append(
         &self,
-        mut entries: Vec<NewEntry>,
+        entries: Vec<NewEntry>,
         queue: impl FnOnce(Vec<PlacedFrame>, u64),
     ) -> Result<Vec<PhysicalOffset>, AppendError> {
         let bytes_max = segment::payload_bytes_max(self.config.segment_bytes);
         let mut checksums = Vec::with_capacity(entries.len());
-        for entry in &mut entries {
+        for entry in &entries {
             if entry.payload.len() > bytes_max {
                 return Err(AppendError::TooLarge { bytes: entry.payload.len(), bytes_max });
             }
             checksums.push(crc32c::crc32c(&entry.payload));
-            entry.payload = self.arena.lock().pack(std::mem::take(&mut entry.payload));
         }
 
         let mut inner = self.inner.lock();

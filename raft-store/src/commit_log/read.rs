@@ -13,7 +13,6 @@ use ledgermq_common::{LogIndex, PhysicalOffset};
 
 use super::{CommitLog, Inner};
 use crate::frame::FrameHeader;
-use crate::payload_arena;
 use crate::position::LogPosition;
 use crate::segment::{FrameCursor, Point, Segment};
 use crate::store::{ReadError, StoredEntry};
@@ -53,7 +52,7 @@ impl CommitLog {
 
     /// Calls `is_cold` first if the bytes have left the tail cache.
     pub fn read_bytes(&self, at: PhysicalOffset, len: u32, is_cold: impl Fn()) -> Result<Bytes, ReadError> {
-        let bytes = self.retry_after_cut(
+        self.retry_after_cut(
             |inner| {
                 if let Some(cached) = inner.cache.at_offset(at) {
                     let from =
@@ -70,8 +69,7 @@ impl CommitLog {
                 is_cold();
                 self.read_record(place, at, len)
             },
-        )?;
-        Ok(payload_arena::detach(bytes))
+        )
     }
 
     /// The entry whose payload has the byte at `at`.

@@ -1,4 +1,4 @@
-//! Between openraft's messages and `ledgermq.raft.v1`. Payloads cross without a copy.
+//! Between openraft's messages and `ledgermq.raft.v1`. Payloads are sent without a copy.
 //!
 //! Everything that arrives is checked here; what is missing or out of range is
 //! [`MalformedMessage`], never a default that would mean something.
@@ -234,16 +234,24 @@ fn entry_to_wire(entry: Entry) -> proto::Entry {
     }
 }
 
+/// A larger payload fills most of its receive buffer.
+const COPIED_PAYLOAD_BYTES_MAX: usize = 256 * 1024;
+
+/// A decoded payload is a slice of the stream's receive buffer. In the tail cache it would keep all of that buffer
+/// alive, and the cache would take several times its budget.
+fn detached(payload: Bytes) -> Bytes {
+    if payload.len() <= COPIED_PAYLOAD_BYTES_MAX { Bytes::copy_from_slice(&payload) } else { payload }
+}
+
 fn entry_from_wire(entry: proto::Entry, own: Own) -> Result<Entry, MalformedMessage> {
-    let kind = entry.kind();
+    let (kind, bytes) = (entry.kind(), detached(entry.payload));
     let payload = match kind {
         proto::EntryKind::Unspecified => return Err(missing("kind of an entry")),
         proto::EntryKind::Blank => Payload::Blank,
         proto::EntryKind::Membership => Payload::Membership(
-            LoggedMembership::read(entry.payload, own)
-                .map_err(|_| missing("payload of a membership entry"))?,
+            LoggedMembership::read(bytes, own).map_err(|_| missing("payload of a membership entry"))?,
         ),
-        proto::EntryKind::Normal => Payload::Normal(entry.payload),
+        proto::EntryKind::Normal => Payload::Normal(bytes),
     };
     Ok(Entry {
         log_id: entry.id.map(id_from_wire).ok_or(missing("id of an entry"))?,
@@ -290,4 +298,24 @@ pub(crate) fn transfer_from_wire(
 ) -> Result<TransferLeaderRequest<Consensus>, MalformedMessage> {
     let from = vote_from_wire(request.from_leader)?;
     Ok(TransferLeaderRequest::new(from, request.to_node, request.last.map(id_from_wire)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_received_entry_does_not_keep_the_receive_buffer_alive() {
+        let buffer = Bytes::from(vec![7; 128 * 1024]);
+        let entry = proto::Entry {
+            id: Some(proto::EntryId { term: 1, index: 0 }),
+            kind: proto::EntryKind::Normal.into(),
+            payload: buffer.slice(..1024),
+            payload_at: 0,
+        };
+        let received =
+            entry_from_wire(entry, Own { node: NodeId(1), replica: ReplicaId(1) }).expect("an entry");
+        assert!(matches!(&received.payload, Payload::Normal(payload) if *payload == buffer[..1024]));
+        assert!(buffer.is_unique());
+    }
 }

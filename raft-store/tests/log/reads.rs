@@ -264,20 +264,3 @@ async fn a_record_that_was_read_does_not_change_with_its_file() {
     assert!(read == entries[5].payload);
     assert!(matches!(store.read_bytes(at, 1000), Err(ReadError::Corrupt { .. })));
 }
-
-#[tokio::test]
-async fn neither_the_tail_cache_nor_a_reader_keeps_a_shared_buffer_alive() {
-    let config = StoreConfig { tail_cache_bytes_max: 1 << 20, ..in_segments() };
-    let store = open_with(&SimulatedDisk::new(1), config).unwrap();
-    let received = entry(0, 1, 512 << 10);
-    let first = NewEntry { payload: received.payload.slice(..256 << 10), ..received.clone() };
-    let places = append(&store, vec![first]).await.unwrap();
-    assert!(store.read_in_memory(LogIndex(0)..LogIndex(1), 1 << 20).is_some());
-    assert!(received.payload.is_unique(), "the cache holds the receive buffer");
-
-    for len in [100, 70_000, 256 << 10] {
-        let record = store.read_bytes(places[0], len).unwrap();
-        assert!(record == received.payload[..len as usize]);
-        assert!(record.is_unique(), "a record of {len} bytes holds a chunk of the cache");
-    }
-}
