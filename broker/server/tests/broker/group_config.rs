@@ -36,11 +36,17 @@ async fn configure(
     admin(cluster, 0).await.configure_consumer_group(request).await.map(tonic::Response::into_inner)
 }
 
-fn with_tools() -> (Cluster, Wire) {
+fn three_nodes() -> Cluster {
     let (cluster, _) = crate::remoting::start(3, |config| {
         kafka::open_ports(config);
         config.topics.default_queues = 1;
     });
+    cluster
+}
+
+/// Use the connection at once: a broker closes one that is silent until its handshake deadline.
+fn with_tools() -> (Cluster, Wire) {
+    let cluster = three_nodes();
     let wire = connect(&cluster);
     (cluster, wire)
 }
@@ -226,7 +232,7 @@ async fn a_bound_wildcard_group_is_owed_messages_before_its_first_receive_and_no
 
 #[test]
 fn one_message_that_waits_for_a_retry_is_a_lag_of_one() {
-    let ((cluster, mut wire), runtime) = (with_tools(), Runtime::new().expect("a runtime"));
+    let (cluster, runtime) = (three_nodes(), Runtime::new().expect("a runtime"));
     runtime.block_on(async {
         let client = Client::connect(&cluster.nodes[0].client_addr()).await;
         client.send(message("orders", "first", "first")).await;
@@ -238,14 +244,14 @@ fn one_message_that_waits_for_a_retry_is_a_lag_of_one() {
         assert_eq!(drain(&client, "orders", "billing").await.len(), 20);
     });
     let asked = ProgressRequest { consumer_group: "billing".to_owned(), topic: None };
-    let progress = wire.call(request::GET_CONSUME_STATS, &asked).body;
+    let progress = connect(&cluster).call(request::GET_CONSUME_STATS, &asked).body;
     let progress = String::from_utf8_lossy(&progress);
     assert!(progress.contains(r#""brokerOffset":21,"consumerOffset":20"#), "{progress}");
 }
 
 #[test]
 fn a_mixed_topic_takes_each_type_and_keeps_the_order_of_a_message_group() {
-    let (cluster, _) = with_tools();
+    let cluster = three_nodes();
     let (node, runtime) = (&cluster.nodes[0], Runtime::new().expect("a runtime"));
     kafka::admin(node, "PUT", "/v1/topics/orders", &json!({ "queues": 4 }));
     configure_topic(node, "orders", json!({ "message.type": "MIXED" }));
@@ -273,7 +279,7 @@ fn a_mixed_topic_takes_each_type_and_keeps_the_order_of_a_message_group() {
 
 /// The group `agents` consumes two messages of `orders` and two of the parent `rooms`. One more waits in each.
 fn with_consumed_messages() -> (Cluster, Wire) {
-    let (cluster, wire) = with_tools();
+    let cluster = three_nodes();
     Runtime::new().expect("a runtime").block_on(async {
         let create = CreateTopicRequest {
             name: "rooms".to_owned(),
@@ -292,6 +298,7 @@ fn with_consumed_messages() -> (Cluster, Wire) {
             client.send(lite(id, id)).await;
         }
     });
+    let wire = connect(&cluster);
     (cluster, wire)
 }
 
