@@ -195,6 +195,18 @@ impl Bed {
         (code, messages.iter().map(text).collect())
     }
 
+    /// Pulls as often as it takes, because a pull ends before an object that is not in the cache.
+    fn pull_to(&self, topic: &str, offsets: std::ops::Range<i64>) -> Vec<String> {
+        let (mut bodies, mut next) = (Vec::new(), offsets.start);
+        while next < offsets.end {
+            let (code, pulled) = self.pull(topic, next);
+            assert!(code == Code::Ok && !pulled.is_empty(), "{code:?} at offset {next}");
+            next += pulled.len() as i64;
+            bodies.extend(pulled);
+        }
+        bodies
+    }
+
     /// Restores the first node from a backup.
     fn restore(&mut self, backup: &Path, change: impl Fn(&mut BrokerConfig)) {
         let node = &mut self.cluster.nodes[0];
@@ -293,7 +305,7 @@ fn evicted_messages_are_found_by_time_id_key_and_content() {
     assert_eq!(found, (Code::Ok, 150));
     bed.restart(|_| {});
     assert_eq!(KafkaClient::of(bed.leader()).offset(TOPIC, 0, 1).offset, 0);
-    assert_eq!(bed.pull(TOPIC, 290), (Code::Ok, sent[290..].to_vec()));
+    assert_eq!(bed.pull_to(TOPIC, 290..300), sent[290..]);
 }
 
 #[test]
@@ -319,7 +331,7 @@ fn evicted_messages_become_dead_letters_and_evicted_dead_letters_are_redriven() 
     bed.runtime.block_on(purge(&bed.cluster, 0, TOPIC));
 
     bed.restart(|_| {});
-    assert_eq!(bed.pull("%DLQ%billing", 0), (Code::Ok, vec![sent[3].clone(), sent[200].clone()]));
+    assert_eq!(bed.pull_to("%DLQ%billing", 0..2), [sent[3].clone(), sent[200].clone()]);
     bed.restart(|_| {});
     let letters = json!({ "group": "g", "offsets": [0] });
     admin(bed.leader(), "POST", "/v1/groups/billing/dead-letters/redrive", &letters);
@@ -438,7 +450,7 @@ fn objects_are_deleted_after_their_messages_unless_another_history_claims_them()
 
     std::fs::remove_file(claim).expect("released");
     eventually("the deletion", || (files(&bed.bucket(), "objects").len() == 1).then_some(()));
-    assert_eq!(bed.pull("other", 0), (Code::Ok, kept));
+    assert_eq!(bed.pull_to("other", 0..5), kept);
 }
 
 #[test]
