@@ -97,8 +97,8 @@ class Run:
         limit.daemon = True
         limit.start()
         cores = os.cpu_count() or 1
-        for is_cpu_bound, at_once in (True, cores), (False, min(cores + 1, REAL_TIME_AT_ONCE_MAX)):
-            phase = [result for result in part.results if tiers.matches(result.test, tiers.CPU_BOUND) == is_cpu_bound]
+        for name, at_once in ("cpu-bound", cores), ("real-time", min(cores + 1, REAL_TIME_AT_ONCE_MAX)), ("alone", 1):
+            phase = [result for result in part.results if tiers.phase_of(result.test) == name]
             phase.sort(key=lambda result: not tiers.matches(result.test, tiers.LONG))
             with ThreadPoolExecutor(at_once) as pool:
                 list(pool.map(partial(self._run_in_turn, part), phase))

@@ -96,6 +96,14 @@ class RunnerTest(unittest.TestCase):
         history.record(self.execute("fails_at_first", cwd=self.directory)[0], [])
         self.assertEqual(history.failed(), set())
 
+    def test_a_test_that_runs_alone_starts_after_the_others_have_ended(self):
+        tests = {test.name: test for test in catalog.tests_of("fixture", self.executable, self.directory)}
+        selected = [replace(tests["passes"], program="cli/allocations"), tests["hangs"]]
+        run = Run(selected, replace(tiers.GATE, test_limit_s=3), 7, self.directory)
+        with redirect_stdout(io.StringIO()) as output:
+            run.execute()
+        self.assertRegex(output.getvalue(), r"(?s)failed  fixture::hangs.*1 of 1 .* cli/allocations")
+
     def test_a_new_program_is_in_the_gate(self):
         for program, expected in ("jepsen-tests/chaos", False), ("jepsen-tests/chaos_new", True):
             self.assertEqual(tiers.in_gate(catalog.Test(program, "test", [], self.directory)), expected)

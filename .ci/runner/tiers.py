@@ -164,6 +164,14 @@ ONE_AT_A_TIME = [
     "jepsen-tests/operation::identity::keycloak_*",
     "jepsen-tests/rocketmq_4::tools_and_clients_*",
 ]
+# They run last, one by one, because they fail when other tests slow them down.
+ALONE = [
+    # The allocations of timers count for a request that takes long.
+    "cli/allocations",
+    # The first send to a new cluster creates a topic in two broker groups within a client's deadline of 3 s.
+    "broker/server/broker::repairs::a_node_forwards_*",
+    "broker/server/broker::repairs::two_groups_*",
+]
 CONTAINERS = ["jepsen-tests/compose", "jepsen-tests/operation::deployment::the_secured_compose_*"]
 # Started first in their phase, so that none of them runs alone at its end.
 LONG = ["doc", "jepsen-tests/chaos_suite", "jepsen-tests/fuzz/coverage", "jepsen-tests/sim/seeds"]
@@ -177,7 +185,7 @@ THREE_GROUPS = [
     "jepsen-tests/rocketmq_4::tools_and_clients_*",
 ]
 PART_NAMES = {part: [name for names in reasons.values() for name in names] for part, reasons in NOT_IN_GATE.items()}
-OTHER_NAMES = NOT_QUICK + CPU_BOUND + ONE_AT_A_TIME + CONTAINERS + LONG + THREE_GROUPS
+OTHER_NAMES = NOT_QUICK + CPU_BOUND + ONE_AT_A_TIME + ALONE + CONTAINERS + LONG + THREE_GROUPS
 
 
 def matches(test: Test, names: list[str]) -> bool:
@@ -194,6 +202,12 @@ def with_variants(tests: list[Test]) -> list[Test]:
         for test in tests
         if matches(test, THREE_GROUPS)
     ]
+
+
+def phase_of(test: Test) -> str:
+    if matches(test, ALONE):
+        return "alone"
+    return "cpu-bound" if matches(test, CPU_BOUND) else "real-time"
 
 
 def part_of(test: Test) -> str:
