@@ -80,11 +80,16 @@ pub async fn run(node: Arc<Node>) {
         let interval = Duration::from_millis(config.settle_ms) / ROUNDS_PER_SETTLE;
         sleep(interval.mul_f64(rand::random_range(0.8..1.2))).await;
         let _turn = balancer.turn.lock().await;
+        // The survey comes first, so that the damping knows of every lost leadership that lowers its counts.
+        let groups = survey(&node);
         let led = node.hosted_groups().filter(|hosted| hosted.group().status().is_leader);
         let led = led.map(|hosted| (hosted.id().get(), term_of(&hosted))).collect();
         let is_healthy = is_healthy(&node);
         balancer.damping.lock().observe(&led, is_healthy);
-        for (leader, offer) in decision::offers(node.id().get(), &survey(&node)) {
+        if !balancer.damping.lock().may_take() {
+            continue;
+        }
+        for (leader, offer) in decision::offers(node.id().get(), &groups) {
             let call = async { connect(&node, leader).await?.offer(offer).await };
             match timeout(CALL_TIMEOUT, call).await.map(|it| it.map(|response| response.into_inner().group)) {
                 Ok(Ok(None)) => {}
@@ -139,7 +144,6 @@ fn survey(node: &Node) -> Vec<Seen> {
                 && !node.stalls().stalled().any(|(stalled, ..)| stalled == *hosted.name())
                 && !node.incomplete_groups().contains_key(hosted.name())
                 && group.history_problem().is_none()
-                && node.balancer().damping.lock().may_take()
         };
     }
     groups
