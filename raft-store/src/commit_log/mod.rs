@@ -25,7 +25,7 @@ use crate::position::LogPosition;
 use crate::room::LogRoom;
 use crate::segment::{self, Segment};
 use crate::store::{AppendError, Identity, NewEntry, StoreConfig, StoreFault, StoredEntry, VoteRecord};
-use crate::tail_cache::{CachedEntry, TailCache};
+use crate::tail_cache::TailCache;
 
 pub mod lookup;
 pub mod read;
@@ -387,7 +387,7 @@ impl Inner {
             payload_at: frame.header.payload_at(),
         };
         self.end = frame.behind();
-        self.cache.push(CachedEntry { entry: stored, behind: self.end });
+        self.cache.push(stored, self.end);
         frame
     }
 

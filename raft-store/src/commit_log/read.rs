@@ -57,11 +57,8 @@ impl CommitLog {
                 if let Some(cached) = inner.cache.at_offset(at) {
                     let from =
                         usize::try_from(at.get() - cached.entry.payload_at.get()).unwrap_or(usize::MAX);
-                    let to = from.saturating_add(len as usize);
-                    if to > cached.entry.payload.len() {
-                        return Err(ReadError::Beyond { at, len });
-                    }
-                    return Ok(Lookup::Cached(cached.entry.payload.slice(from..to)));
+                    let record = cached.record(from..from.saturating_add(len as usize));
+                    return record.map(Lookup::Cached).ok_or(ReadError::Beyond { at, len });
                 }
                 inner.place_of_offset(at, len).map(Lookup::OnDisk)
             },
