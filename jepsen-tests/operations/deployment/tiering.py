@@ -195,10 +195,11 @@ class SmallDisks(Cluster):
     def show_metadata(self) -> None:
         """The files that grow with the history. A snapshot from another node would include the recent ids."""
         group, part = WORK / "data-2/groups/1", tiering_of(self)
-        names = ["log/snapshots/snapshot-*", "derived/sled/db"]
-        sizes = [max((path.stat().st_size for path in group.glob(name) if path.exists()), default=0) for name in names]
+        names = ["log/snapshots/snapshot-*", "derived/sled/*"]
+        snapshots, checkpoint = ([path.stat().st_size for path in group.glob(name) if path.exists()] for name in names)
         evicted = f"{part.get('topic_evicted_messages', 0)} messages in {part.get('objects', 0)} objects"
-        step(f"  {evicted} take {sizes[0]} bytes in a snapshot, and {sizes[1]} in the checkpoint")
+        snapshot = max(snapshots, default=0)
+        step(f"  {evicted} take {snapshot} bytes in a snapshot, and {sum(checkpoint)} in the checkpoint")
 
     def replace(self, node: int) -> float:
         """Returns the bytes that the new replica has copied."""

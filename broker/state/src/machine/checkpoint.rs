@@ -249,6 +249,10 @@ impl CheckpointFiles {
         self.damage.check()?;
         fs::File::open(&self.directory)?.sync_all()?;
 
+        // Every evicted object is a record, for as long as its messages are retained.
+        if delta.records.iter().any(|(key, _)| matches!(key, RecordKey::ObjectNumbering(_))) {
+            self.store.expect_growth();
+        }
         let all_shared = delta.all_shared.iter().flat_map(SharedRecords::records);
         let mut changes = (delta.records.iter())
             .map(|(key, value)| (key.encode(), value.as_ref().map(RecordValue::encode)))

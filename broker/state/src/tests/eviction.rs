@@ -11,6 +11,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
 use super::compaction::{Bed, HOUR_MS, SEGMENT};
+use super::many_topics::{checkpointed, record_files};
 use super::record_batches::{Pair, pair};
 use super::*;
 use crate::command::{EvictQueues, ExpiryCause, ForgetObjects, MoveObjects, ReserveObjects, ReturnObjects};
@@ -204,6 +205,28 @@ fn evicted_messages_hold_no_segment_and_are_read_as_before() {
     tiered.attach(&copy);
     tiered.check(&copy);
     assert_eq!(copy.state.state_digest(), tiered.state().state_digest());
+}
+
+/// sled would keep a second copy of every object's record in memory.
+#[test]
+fn the_checkpoint_moves_to_record_files_with_the_first_object_also_on_a_new_replica() {
+    let [own, new] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let mut tiered = Tiered::new(Some(own.path()));
+    tiered.bed.append(&rows(0..50));
+    tiered.state().checkpoint().expect("written");
+    assert!(record_files(own.path()).is_empty());
+
+    assert!(tiered.evict() > 0);
+    let (applied, snapshot) = tiered.state().snapshot().expect("a snapshot");
+    let copy = Replica::open(Some(new.path()), Log::default());
+    copy.state.restore(applied.expect("entries"), snapshot).expect("restored");
+    let digest = tiered.state().state_digest();
+    for (state, directory) in [(tiered.state(), own.path()), (&copy.state, new.path())] {
+        state.checkpoint().expect("written");
+        state.close().expect("closed");
+        assert!(!record_files(directory).is_empty());
+        assert_eq!(checkpointed(directory), (applied, digest));
+    }
 }
 
 #[test]

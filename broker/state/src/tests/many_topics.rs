@@ -22,7 +22,7 @@ fn delete(replica: &mut Replica, name: &str) {
     replica.propose(&Command::DeleteTopic(DeleteTopic { name: name.to_owned() }));
 }
 
-fn record_files(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn record_files(directory: &Path) -> Vec<PathBuf> {
     let paths =
         fs::read_dir(directory.join("sled")).expect("a directory").map(|item| item.expect("an item").path());
     paths
@@ -31,7 +31,7 @@ fn record_files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// The entry of the checkpoint in `directory`, and the digest of its state.
-fn checkpointed(directory: &Path) -> (Option<EntryId>, StateDigest) {
+pub(super) fn checkpointed(directory: &Path) -> (Option<EntryId>, StateDigest) {
     let state = BrokerState::open(config(Some(directory)), Arc::new(NobodyWaits)).expect("open");
     let found = (state.applied(), state.state_digest());
     state.close().expect("closed");

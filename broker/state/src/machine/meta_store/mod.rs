@@ -58,6 +58,9 @@ pub(crate) trait MetaStore: Send {
         changes: &mut dyn Iterator<Item = Change>,
     ) -> Result<(), MetaStoreError>;
 
+    /// Announces that the records will grow without a limit, so the store must not keep a copy of them in memory.
+    fn expect_growth(&mut self) {}
+
     /// Starts again with nothing; what was there is set aside for inspection when it was damaged.
     fn reset(&mut self, damaged: bool) -> Result<(), MetaStoreError>;
 }

@@ -8,8 +8,9 @@
 //! The hash of a record is xxh3-64 of key and value. Count and sum are in the same batch as the
 //! records, so a record that silently went missing or came back is noticed, not only a damaged one.
 //!
-//! sled needs kilobytes of memory for each record of a batch. A store that exceeds [`BATCH_RECORDS_MAX`] or
-//! [`RECORDS_MAX`] once therefore moves its records to [files](crate::machine::meta_store::record_files) in sled's directory, and from then
+//! sled needs kilobytes of memory for each record of a batch, and caches what it has written. A store that exceeds
+//! [`BATCH_RECORDS_MAX`] or [`RECORDS_MAX`] once, or [expects to grow](MetaStore::expect_growth),
+//! therefore moves its records to [files](crate::machine::meta_store::record_files) in sled's directory, and from then
 //! on sled commits only `h`: the number [`IN_FILES`], the number of files u64, the files (number u64, length u64,
 //! checksum u32), and the header. An older release takes that for a damaged store, and rebuilds its state.
 //!
@@ -65,6 +66,7 @@ pub(crate) struct SledStore {
     /// `None` while the records are in sled.
     files: Option<RecordFiles>,
     batch_records_max: usize,
+    expects_growth: bool,
 }
 
 impl SledStore {
@@ -78,6 +80,7 @@ impl SledStore {
             sum: 0,
             files: None,
             batch_records_max: BATCH_RECORDS_MAX,
+            expects_growth: false,
         }
     }
 
@@ -267,8 +270,8 @@ impl MetaStore for SledStore {
         changes: &mut dyn Iterator<Item = Change>,
     ) -> Result<(), MetaStoreError> {
         let first: Vec<Change> = (&mut *changes).take(self.batch_records_max + 1).collect();
-        let fits_sled =
-            self.files.is_none() && first.len() <= self.batch_records_max && self.count <= RECORDS_MAX;
+        let is_small = first.len() <= self.batch_records_max && self.count <= RECORDS_MAX;
+        let fits_sled = self.files.is_none() && is_small && !self.expects_growth;
         let committed = if fits_sled {
             let bytes =
                 first.iter().map(|(key, value)| (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
@@ -288,6 +291,10 @@ impl MetaStore for SledStore {
             self.committed_files().delete_others()?;
         }
         committed
+    }
+
+    fn expect_growth(&mut self) {
+        self.expects_growth = true;
     }
 
     fn reset(&mut self, damaged: bool) -> Result<(), MetaStoreError> {
