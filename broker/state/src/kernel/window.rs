@@ -153,6 +153,8 @@ pub(crate) struct MessageIdWindow {
     /// A chunk that left, to be the next one. Memory that a restore took on its thread would not be used again
     /// by the thread of apply.
     spare: Option<Vec<WindowEntry>>,
+    /// Holds the content of a table while that is rebuilt.
+    rebuilding: Vec<u32>,
 }
 
 impl Default for MessageIdWindow {
@@ -166,6 +168,7 @@ impl Default for MessageIdWindow {
             by_key,
             same_id: BTreeSet::new(),
             spare: None,
+            rebuilding: Vec::new(),
         }
     }
 }
@@ -253,11 +256,12 @@ impl MessageIdWindow {
         let table = &mut self.by_key[table_of(entry.key as u64)];
         if table.len() == table.capacity() {
             // Ids that left still take room. Left to itself the table would double for them.
-            let mut rebuilt = HashTable::with_capacity(table.len() + table.len() / 4 + 1);
-            for low in table.drain() {
-                rebuilt.insert_unique(hash_of(&low), low, hash_of);
+            // It keeps its allocation: apply changes threads, and new ones would fragment the heap of each.
+            self.rebuilding.extend(table.drain());
+            table.reserve(self.rebuilding.len() + self.rebuilding.len() / 4 + 1, hash_of);
+            for low in self.rebuilding.drain(..) {
+                table.insert_unique(hash_of(&low), low, hash_of);
             }
-            *table = rebuilt;
         }
         table.insert_unique(entry.key as u64, sequence as u32, hash_of);
     }
@@ -386,6 +390,27 @@ mod tests {
         window.expire(UnixMillis(MESSAGE_ID_WINDOW_MS + 99_000));
         assert!((99_000..100_000).all(|number| window.find(key_of(number)) == Some(entry(number, number))));
         assert!(window.by_key.iter().map(HashTable::capacity).sum::<usize>() < 20_000);
+    }
+
+    #[test]
+    fn a_table_is_rebuilt_in_place_at_a_steady_rate() {
+        const IDS: u64 = 1_200;
+        let in_first_table = |number| WindowKey::of_id(key_of(number).get() & !(0xff_ffff << 32));
+        let (mut window, mut addresses, mut rebuilds) = (MessageIdWindow::default(), BTreeSet::new(), 0);
+        for number in 0..100_000 {
+            let (now, capacity) = (number * (MESSAGE_ID_WINDOW_MS / IDS), window.by_key[0].capacity());
+            window.insert(WindowEntry { key: in_first_table(number).get(), ..entry(number, now) });
+            window.expire(UnixMillis(now));
+            if number > IDS {
+                let table = &window.by_key[0];
+                rebuilds += usize::from(table.capacity() > capacity + 1);
+                addresses.extend(table.iter().next().map(|first| std::ptr::from_ref(first).addr()));
+                assert!(window.find(in_first_table(number - IDS)).is_some());
+            }
+        }
+        assert!(rebuilds > 0);
+        let spread = addresses.last().expect("an id") - addresses.first().expect("an id");
+        assert!(spread < window.by_key[0].allocation_size() / 2, "the table moved by {spread} bytes");
     }
 
     #[test]
