@@ -152,6 +152,7 @@ CPU_BOUND = [
     "jepsen-tests/fuzz",
     "jepsen-tests/sim",
     "raft-store/group::elections",
+    "raft-store/group::history::full_disks",
     "raft-store/group::history::simulated",
     "raft-store/log",
 ]

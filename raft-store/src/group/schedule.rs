@@ -68,7 +68,7 @@ impl Schedule {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut snapshot_end = self.catalog.newest().map(|file| file.head.boundary.next_physical_offset);
         let (mut replaced, mut cleaned_at) = (None, None);
-        let mut next_purge = 0;
+        let (mut next_purge, mut forgotten_looks) = (0, 0);
         for look in 1u32.. {
             let rolled = async {
                 self.store.rolled().await;
@@ -94,11 +94,14 @@ impl Schedule {
                 self.catalog.newest().filter(|file| file.damage().is_some()).map(|file| file.index());
             // The state may have been restored from an older one.
             let damaged = damaged.filter(|index| Some(*index) <= self.progress.applied());
+            forgotten_looks = if self.may_have_forgotten_purge() { forgotten_looks + 1 } else { 0 };
             if damaged.is_some_and(|index| replaced.replace(index) != Some(index))
                 || self.progress.has_replay_snapshot.swap(false, Ordering::AcqRel)
                 || since >= self.snapshot_every_bytes()
                 || self.is_due_in_new_segment(snapshot_end.unwrap_or_default())
                 || self.would_free_segments(snapshot_end.unwrap_or_default())
+                // At the first look the purge may still be running.
+                || forgotten_looks % LOOKS_PER_RETRY == 2
             {
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;
@@ -147,6 +150,15 @@ impl Schedule {
     fn would_free_segments(&self, snapshot_end: PhysicalOffset) -> bool {
         let segment_of = |at: PhysicalOffset| at.get() / self.store.segment_bytes();
         is_short(&self.store) && segment_of(self.machine.retained_from()) > segment_of(snapshot_end)
+    }
+
+    /// A leader postpones a purge while a follower needs the entries. After it has stepped down, openraft ignores
+    /// further requests for that purge, and carries it out only when a newer snapshot is finished.
+    fn may_have_forgotten_purge(&self) -> bool {
+        let purged = self.store.purged().map(|id| id.index);
+        self.permit.targets().into_iter().any(|target| Some(target) > purged)
+            && self.progress.applied() > self.catalog.newest().map(|file| file.index())
+            && !self.raft.server_metrics().borrow_watched().state.is_leader()
     }
 
     fn snapshot_every_bytes(&self) -> u64 {

@@ -544,6 +544,8 @@ impl Answers {
                     self.received += 1;
                     wire::append_response_from_wire(response).map_err(malformed)
                 }
+                // Without an error openraft would resend the same entries forever, and purge none of them.
+                Some(Ok(None)) if self.sent.load(Ordering::Acquire) > self.received => Err(rejected()),
                 Some(Ok(None)) => return None,
                 Some(Err(status)) => {
                     self.link.stream_failed(&status);
@@ -590,6 +592,10 @@ fn unreachable(status: tonic::Status) -> Error {
 
 fn stalled() -> Error {
     NetworkError::from_string("no response to an append request").into()
+}
+
+fn rejected() -> Error {
+    Unreachable::from_string("the follower closed the stream without accepting an append").into()
 }
 
 fn malformed(error: wire::MalformedMessage) -> Error {

@@ -16,6 +16,7 @@ mod heartbeats;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -79,6 +80,8 @@ pub(crate) struct GroupPort {
     pub(crate) history: Arc<History>,
     /// When the replica was opened, if its log was blank then.
     pub(crate) was_blank_at: Option<Instant>,
+    /// The last append with entries did not fit the log.
+    pub(crate) is_full: AtomicBool,
     /// True once the group shuts down; ends the watches of its followers.
     pub(crate) stopping: watch::Receiver<bool>,
 }
@@ -99,6 +102,38 @@ impl GroupPort {
         let request = wire::append_from_wire(message, Own::of(&self.store))?;
         self.history.check_append(&request, previous_chain).await?;
         Ok(request)
+    }
+
+    /// An entry that reached openraft has to be written before anything that follows, a vote too. So a full
+    /// replica takes none: it follows and votes, the group goes on without its copy, and it catches up when
+    /// there is room. Waits a moment for that, so that the leader does not send the same again and again.
+    async fn has_room(self: Arc<Self>, bytes: u64) -> bool {
+        if bytes == 0 {
+            return true;
+        }
+        let deadline = Instant::now() + ROOM_WAIT;
+        while self.store.room_bytes() <= bytes {
+            if Instant::now() >= deadline {
+                if !self.is_full.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(
+                        group = %self.address.group, bytes, room_bytes = self.store.room_bytes(),
+                        "disk full: this replica rejects the leader's entries, and lags until it has free space"
+                    );
+                }
+                return false;
+            }
+            tokio::time::sleep(ROOM_LOOK_INTERVAL).await;
+        }
+        self.is_full.store(false, Ordering::Relaxed);
+        true
+    }
+
+    /// Such a probe stores nothing. The conflict tells the leader where this log ends, and thus whether to send a
+    /// snapshot, which frees a full disk.
+    fn probes_beyond_log(&self, request: &AppendEntriesRequest<Consensus>) -> bool {
+        request.prev_log_id.as_ref().map(entry_id).is_some_and(|previous| {
+            self.store.last_id().is_none_or(|last| previous.index > last.index || previous.term > last.term)
+        })
     }
 
     async fn answer(&self, question: &Question) -> Answer {
@@ -379,12 +414,17 @@ impl PeerServer {
         };
         let port = self.port_for_leader(first.to.take(), first.ballot, first.committed).await?;
         let first = port.accept_first(first).await?;
+        // Later requests may follow entries that openraft has accepted, but not appended yet.
+        let mut is_probe = port.probes_beyond_log(&first);
         let rest = appends(inbound, Arc::clone(&port));
         let requests = futures_util::stream::iter([first]).chain(rest).map(as_committed);
         let contact = Arc::clone(&port.contact);
         let requests = requests.inspect(move |request| contact.heard(&request.vote, None));
-        let store = port.store.clone();
-        let requests = requests.take_while(move |request| has_room(store.clone(), bytes_in_log(request)));
+        let receiver = Arc::clone(&port);
+        let requests = requests.take_while(move |request| {
+            let bytes = if std::mem::take(&mut is_probe) { 0 } else { bytes_in_log(request) };
+            Arc::clone(&receiver).has_room(bytes)
+        });
         let parts = Arc::new(Mutex::new(VecDeque::new()));
         let recorded = Arc::clone(&parts);
         let requests = merged(requests).map(move |(request, count)| {
@@ -428,20 +468,6 @@ fn appends(
             }
         }
     })
-}
-
-/// An entry that reached openraft has to be written before anything that follows, a vote too. So a full
-/// replica takes none: it follows and votes, the group goes on without its copy, and it catches up when
-/// there is room. Waits a moment for that, so that the leader does not send the same again and again.
-async fn has_room(store: LogStore, bytes: u64) -> bool {
-    let deadline = tokio::time::Instant::now() + ROOM_WAIT;
-    while bytes > 0 && store.room_bytes() <= bytes {
-        if tokio::time::Instant::now() >= deadline {
-            return false;
-        }
-        tokio::time::sleep(ROOM_LOOK_INTERVAL).await;
-    }
-    true
 }
 
 /// Only in a broken build it changes anything.

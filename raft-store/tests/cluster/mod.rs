@@ -30,7 +30,7 @@ use self::stalling_disk::{Stall, StallingDisk};
 
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Keeps every command it was given. Persists nothing by itself.
+/// Keeps every command it was given, without trailing whitespace. Persists nothing by itself.
 #[derive(Default)]
 pub struct Recorder {
     state: Mutex<Recorded>,
@@ -66,8 +66,9 @@ impl StateMachine for Recorder {
         for entry in entries {
             assert!(state.applied < Some(entry.id), "entries come once and in order");
             state.applied = Some(entry.id);
-            state.commands.push((entry.id.index, entry.payload_at, entry.payload.clone()));
-            answers.push(AnyAnswer::new(entry.payload.clone()));
+            let command = entry.payload.slice_ref(entry.payload.trim_ascii_end());
+            state.commands.push((entry.id.index, entry.payload_at, command.clone()));
+            answers.push(AnyAnswer::new(command));
         }
         Ok(())
     }

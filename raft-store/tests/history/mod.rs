@@ -1,5 +1,6 @@
 //! Replicas whose disks went back in time, or that were started with a wrong configuration.
 
+mod full_disks;
 mod simulated;
 mod world;
 

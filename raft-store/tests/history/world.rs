@@ -51,6 +51,7 @@ pub struct Machine {
 pub struct World {
     pub machines: Vec<Machine>,
     pub auto_bootstrap: bool,
+    pub retention: Retention,
     pub acknowledged: Vec<Bytes>,
     /// The machines that have set a log aside.
     pub set_aside: Vec<usize>,
@@ -95,6 +96,7 @@ impl World {
         Self {
             machines,
             auto_bootstrap: true,
+            retention: Retention::default(),
             acknowledged: Vec::new(),
             set_aside: Vec::new(),
             dialer,
@@ -120,6 +122,10 @@ impl World {
         &self.machines[at].running.as_ref().expect("it runs").0
     }
 
+    pub fn state(&self, at: usize) -> &Recorder {
+        &self.machines[at].running.as_ref().expect("it runs").1
+    }
+
     pub fn has_file(&self, at: usize, name: &str) -> bool {
         self.machines[at].disk.contents(&Path::new("/log").join(name)).is_some()
     }
@@ -131,7 +137,7 @@ impl World {
         // Nothing of the previous process can reach the copy.
         machine.disk = machine.disk.fork(seed);
         let (name, members) = ("one".to_owned(), machine.members.clone());
-        let (timings, retention) = (Timings::default(), Retention::default());
+        let (timings, retention) = (Timings::default(), self.retention.clone());
         let config = GroupConfig { cluster, group, name, node, members, timings, retention, store };
         let (disk, connect) = (Arc::new(machine.disk.clone()), self.dialer.clone());
         let environment = Environment {
