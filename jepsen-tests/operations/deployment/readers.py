@@ -62,14 +62,14 @@ class Remoting(Connection):
         return json.loads(frame[4:end]), frame[end:]
 
 
-def send(port: int, numbers: range) -> None:
+def send(port: int, numbers: range, padded_bytes: int = 0) -> None:
     """One request for each message. It waits while the disks are full."""
     broker, following, in_flight = Remoting(port), iter(numbers), 0
     fixed = {"producerGroup": "payments", "topic": TOPIC, "defaultTopic": "TBW102", "defaultTopicQueueNums": QUEUES}
 
     def request(number: int) -> None:
         fields = {"queueId": number % QUEUES, "properties": f"UNIQ_KEY\x01{number:032X}\x02", "bornTimestamp": 1}
-        broker.request(SEND, number, {**fixed, **fields, "sysFlag": 0, "flag": 0}, body(number))
+        broker.request(SEND, number, {**fixed, **fields, "sysFlag": 0, "flag": 0}, body(number).ljust(padded_bytes))
 
     stored_at = time.monotonic()
     while True:

@@ -10,6 +10,7 @@ import shutil
 import time
 import urllib.request
 from collections import deque
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import fmean
 
@@ -21,9 +22,10 @@ from bucket import Bucket, Proxy
 from sandbox import WORK, check, rejected, run, step, wait_for
 
 HISTORY = f"s3://{bucket.NAME}/history"
+WINDOW_MIB, WINDOW_SEGMENTS_MAX = 16, 2
 TIERED = [
     f"tiering.url={HISTORY}",
-    "tiering.local_window=16MiB",
+    f"tiering.local_window={WINDOW_MIB}MiB",
     "tiering.check_interval_ms=500",
     "topics.retention_check_ms=100",
     "storage.segment_reuse_s=0",
@@ -37,6 +39,8 @@ TENTH_S = 660
 # A broker releases its free memory once in this period. In between it keeps up to 70 MiB of it.
 SAMPLED_S = 60
 BURSTS_PER_S = 4
+LARGE_BYTES = 128 * 1024
+REPLACEMENTS = 8
 COPY_GROWTH_MAX, MEMORY_GROWTH_MAX = 1.5, 1.1
 
 
@@ -145,6 +149,7 @@ class SmallDisks(Cluster):
     def __init__(self, binary: Path, endpoint: str) -> None:
         small = ["storage.log_room_min_bytes=16777216", "storage.snapshot_interval_bytes=33554432"]
         super().__init__(binary, endpoint, 3, [*QUICK, *TIERED, *small, "archive.retention_s=60"])
+        self.large_sent = 0
         for node in self.nodes:
             ports = {"remoting": 911, "kafka": 92, "mqtt": 883, "web": 80}
             listen = "".join(f'{name}="127.0.0.1:1{node}{port:03}"\n' for name, port in ports.items())
@@ -201,16 +206,40 @@ class SmallDisks(Cluster):
         snapshot = max(snapshots, default=0)
         step(f"  {evicted} take {snapshot} bytes in a snapshot, and {sum(checkpoint)} in the checkpoint")
 
-    def replace(self, node: int) -> float:
-        """Returns the bytes that the new replica has copied."""
+    def send_large(self, mib: int) -> None:
+        """At full speed. So few messages add next to nothing to the recent ids."""
+        for _ in range(mib):
+            numbers = range(self.large_sent, self.large_sent + MIB // LARGE_BYTES)
+            readers.send(11_911, numbers, LARGE_BYTES)
+            self.large_sent = numbers.stop
+
+    def replace(self, node: int) -> None:
         self.wipe(node)
         self.start()
         self.lead(node)
-        files = [path for path in (WORK / f"data-{node}").rglob("*") if path.parent.name != "log" and path.is_file()]
-        copied = self.metric(node, "ledgermq_commitlog_written_bytes_total")
-        copied += sum({(found := path.stat()).st_ino: found.st_size for path in files if path.exists()}.values())
-        step(f"  node {node} copied {copied / MIB:.0f} MiB, and uses {self.memory(node) / MIB:.0f} MiB of memory")
-        return copied
+
+    def received_bytes(self, node: int) -> int:
+        """On the open connections to its peer port, which carry all snapshots and entries."""
+        connections = run("ss", "--tcp", "--info", "--numeric", "sport", "=", f":80{node}2")
+        return sum(map(int, re.findall(r"bytes_received:(\d+)", connections)))
+
+    def measure_copies(self) -> list[float]:
+        """The copy depends on where the log ends in its segment, so the replacements are spread over one."""
+        copies = []
+        for _ in range(REPLACEMENTS):
+            self.lead(1)
+            self.send_large(sandbox.SEGMENT_BYTES // MIB // REPLACEMENTS)
+            wait_for("the log to shrink to the window", lambda: len(self.segments(1)) <= WINDOW_SEGMENTS_MAX)
+            self.replace(3)
+            copies.append(self.received_bytes(3) / MIB)
+            written = self.metric(3, "ledgermq_commitlog_written_bytes_total")
+            step(f"  node 3 received {copies[-1]:.1f} MiB, and wrote {written / MIB:.1f} MiB to its log")
+            check(copies[-1] >= WINDOW_MIB / 2, "a connection that carried the copy is closed, and was not counted")
+        step(f"{self.large_sent * LARGE_BYTES // MIB} MiB are stored; a copy has {fmean(copies):.1f} MiB on average")
+        return copies
+
+    def segments(self, node: int) -> list[Path]:
+        return list(WORK.glob(f"data-{node}/groups/1/log/*.log"))
 
     def read_everything(self, name: str, node: int, count: int) -> None:
         port = 10_000 + 1_000 * node
@@ -235,7 +264,7 @@ class SmallDisks(Cluster):
 
 def history(binary: Path, server: str) -> None:
     store, count = Bucket(server, data=options.dir), options.mib * MIB // readers.BODY_BYTES
-    # In a shorter history, the first replica does not have a whole window to copy.
+    # In a shorter history, the caches are still filling at the first measurement.
     is_measured = options.mib >= 10 * DISK_MIB
     cluster = SmallDisks(binary, store.endpoint)
     cluster.start()
@@ -250,12 +279,12 @@ def history(binary: Path, server: str) -> None:
 
     # A node that has sent or installed a snapshot keeps some buffers, so a replacement precedes both measurements.
     send_percent(0, 8)
-    copied = [cluster.replace(3)]
+    cluster.replace(3)
     memory = []
     for start, end in [(8, 10), (10, 100)]:
         memory.append(send_percent(start, end))
         cluster.show_metadata()
-    copied.append(cluster.replace(3))
+    cluster.replace(3)
     wait_for("the first segments to go", lambda: not any(WORK.glob("data-*/groups/1/log/00000000000000000000.log")))
     print(run(binary, "admin", "retention", readers.TOPIC))
 
@@ -289,9 +318,54 @@ def history(binary: Path, server: str) -> None:
     cluster.read_everything("restored", 1, count)
 
     if is_measured:
-        check(copied[1] <= COPY_GROWTH_MAX * copied[0], f"the copy grew by more than {COPY_GROWTH_MAX}: {copied}")
         growth = [after / before for before, after in zip(*memory)]
         check(max(growth) <= MEMORY_GROWTH_MAX, f"the nodes' memory grew by more than {MEMORY_GROWTH_MAX}: {growth}")
+
+
+def copies(binary: Path, server: str) -> None:
+    """Compares what a replacement copies at a tenth of the history and at all of it."""
+    check(options.mib >= 5 * DISK_MIB, f"--mib must be at least {5 * DISK_MIB}, so that a tenth exceeds the window")
+    cluster = SmallDisks(binary, Bucket(server, data=options.dir).endpoint)
+    cluster.start()
+    run(binary, "admin", "topic", "create", readers.TOPIC, "--queues", readers.QUEUES)
+    measured = []
+    for mib in [options.mib // 10, options.mib]:
+        cluster.lead(1)
+        cluster.send_large(mib - (cluster.large_sent * LARGE_BYTES + sandbox.SEGMENT_BYTES) // MIB)
+        measured.append(cluster.measure_copies())
+    first, last = measured
+    growth = {"mean": fmean(last) / fmean(first), "largest": max(last) / max(first)}
+    step(f"growth of the copies: {growth}")
+    check(max(growth.values()) <= COPY_GROWTH_MAX, f"the copies grew by more than {COPY_GROWTH_MAX}")
+
+
+def full_disks(binary: Path, server: str) -> None:
+    """All disks fill up during an outage of the bucket, that of node 3 first."""
+    Bucket(server, data=options.dir)
+    proxy = Proxy()
+    cluster = SmallDisks(binary, proxy.endpoint)
+    (WORK / "data-3/other").write_bytes(bytes(2 * sandbox.SEGMENT_BYTES))
+    cluster.start()
+    for topic in [readers.TOPIC, "probes"]:
+        run(binary, "admin", "topic", "create", topic, "--queues", readers.QUEUES)
+    cluster.lead(1)
+
+    step("the bucket is down")
+    proxy.before = lambda _method, _path: 503
+    probe = ["send", "--topic=probes", "--body=x", "--timeout=2s"]
+    with ThreadPoolExecutor() as threads:
+        sending = threads.submit(cluster.send_large, DISK_MIB + 2 * WINDOW_MIB)
+        wait_for("a rejected send", lambda: "log_room_min_bytes" in sandbox.attempt(binary, *probe)[2])
+        check("disk full: this replica rejects" in (WORK / "logs/broker-3").read_text(), "node 3 lags silently")
+        step("the bucket is back")
+        proxy.heal()
+        sending.result()
+
+    step("every node has freed its disk, and serves all messages")
+    for node in cluster.nodes:
+        wait_for(f"node {node} to delete its segments", lambda node=node: len(cluster.segments(node)) <= WINDOW_SEGMENTS_MAX)  # type: ignore[misc]
+        cluster.lead(node)
+        readers.check_all_arrive(readers.by_remoting(10_911 + 1_000 * node), cluster.large_sent)
 
 
 def test() -> None:
@@ -299,7 +373,7 @@ def test() -> None:
     PARTS[options.part](options.binary, options.server)
 
 
-PARTS = {"faults": faults, "history": history}
+PARTS = {"faults": faults, "history": history, "copies": copies, "full-disks": full_disks}
 
 if __name__ == "__main__":
     parser = sandbox.arguments(__doc__)

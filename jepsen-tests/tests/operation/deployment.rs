@@ -89,3 +89,13 @@ fn evicted_messages_outlast_the_faults_of_a_bucket_and_the_loss_of_all_disks() -
 fn every_protocol_reads_evicted_messages_after_a_failover_a_recovery_and_a_restore() -> Result<()> {
     run("tiering.py history")
 }
+
+#[test]
+fn a_replacement_copies_the_window_whatever_the_history() -> Result<()> {
+    run("tiering.py copies --mib 1280")
+}
+
+#[test]
+fn disks_that_filled_up_during_an_outage_of_the_bucket_are_freed_after_it() -> Result<()> {
+    run("tiering.py full-disks")
+}
