@@ -1,4 +1,4 @@
-//! Sorted, immutable files of record changes, for checkpoints that are too large for sled (ADR 0070).
+//! Sorted, immutable files of record changes, for checkpoints that are too large for sled or tiered (ADR 0070).
 //!
 //! | Part | Bytes |
 //! |---|---|
