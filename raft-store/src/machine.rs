@@ -139,6 +139,12 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// The length of that data, if this snapshot arrived with it.
+    fn prefix_bytes(&self, snapshot: SnapshotReader) -> std::io::Result<u64> {
+        let _ = snapshot;
+        Ok(0)
+    }
+
     /// Why that data cannot be copied, as far as is known without reading the disk.
     fn prefix_damage(&self) -> Option<String> {
         None

@@ -92,7 +92,8 @@ impl LogRoom {
             self.reserved_next(true);
             allocate()
         });
-        allocated.inspect_err(|_| self.reserved_next(false))
+        // Until the next look it would count twice. If this one fails, the periodic one corrects that.
+        allocated.inspect(|_| drop(self.look())).inspect_err(|_| self.reserved_next(false))
     }
 
     /// So large was the newest snapshot; the next one is written before an older one goes.

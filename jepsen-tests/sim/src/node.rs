@@ -504,6 +504,10 @@ impl StateMachine for Witnessed {
         self.inner.snapshot_for_peer(snapshot, bytes)
     }
 
+    fn prefix_bytes(&self, snapshot: SnapshotReader) -> std::io::Result<u64> {
+        self.inner.prefix_bytes(snapshot)
+    }
+
     fn copy_prefix(&self, snapshot: SnapshotReader) -> std::io::Result<Option<(SnapshotReader, u64)>> {
         self.inner.copy_prefix(snapshot)
     }

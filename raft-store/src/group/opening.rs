@@ -332,7 +332,7 @@ pub(super) async fn open(
         leader_spoke,
         history,
         was_blank_at: was_blank.then(Instant::now),
-        is_full: false.into(),
+        rejections: Default::default(),
         stopping: stopping_seen.clone(),
     });
     let changing = Arc::clone(&port);

@@ -37,7 +37,7 @@ use crate::raft::log_storage::PurgePermit;
 use crate::raft::server::Raft;
 use crate::raft::state_machine::ApplyProgress;
 use crate::segment::base_of;
-use crate::snapshot::SnapshotCatalog;
+use crate::snapshot::{SnapshotCatalog, SnapshotFile};
 use crate::store::LogStore;
 
 const SNAPSHOTS_PER_DISK: u64 = 16;
@@ -67,7 +67,7 @@ impl Schedule {
         let mut ticks = interval(Duration::from_millis(self.retention.check_interval_ms));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut snapshot_end = self.catalog.newest().map(|file| file.head.boundary.next_physical_offset);
-        let (mut replaced, mut cleaned_at) = (None, None);
+        let (mut replaced, mut cleaned_at, mut reserved_for) = (None, None, None);
         let (mut next_purge, mut forgotten_looks) = (0, 0);
         for look in 1u32.. {
             let rolled = async {
@@ -87,7 +87,11 @@ impl Schedule {
             {
                 snapshot_end = self.catalog.newest().map(|file| file.head.boundary.next_physical_offset);
             }
-            self.store.snapshot_takes(self.catalog.newest().map_or(0, |file| file.file_bytes));
+            if let Some(newest) = self.catalog.newest()
+                && reserved_for.replace(newest.index()) != Some(newest.index())
+            {
+                self.store.snapshot_takes(self.next_snapshot_bytes(newest).await);
+            }
             let applied_at = self.progress.payload_at();
             let since = applied_at.get().saturating_sub(snapshot_end.unwrap_or_default().get());
             let damaged =
@@ -133,6 +137,14 @@ impl Schedule {
                 Err(error) => tracing::warn!(%error, "failed to purge the log; will retry"),
             }
         }
+    }
+
+    /// A received snapshot has a prefix, which this replica's own ones do not repeat.
+    async fn next_snapshot_bytes(&self, newest: SnapshotFile) -> u64 {
+        let (machine, file_bytes) = (Arc::clone(&self.machine), newest.file_bytes);
+        // Whoever needs the snapshot reports its damage.
+        let prefix_bytes = self.offload.run(move || machine.prefix_bytes(newest.body())).await.unwrap_or(0);
+        file_bytes.saturating_sub(prefix_bytes)
     }
 
     fn is_due_in_new_segment(&self, requested_at: PhysicalOffset) -> bool {

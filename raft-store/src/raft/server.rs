@@ -9,14 +9,15 @@
 //! | a group that is not (yet) open here | UNAVAILABLE |
 //! | a group that stopped | UNAVAILABLE |
 //! | an append the log has no room for | the stream ends; the caller opens another one |
+//! | a snapshot that is larger than the free disk space | RESOURCE_EXHAUSTED |
 //! | a message that makes no sense | INVALID_ARGUMENT |
 
 mod heartbeats;
+mod room;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -31,11 +32,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::room::Needed;
+pub(crate) use self::room::Rejections;
 use super::contact::Contact;
 use super::election;
 use super::history::History;
 use super::links::{BULK_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX};
-use super::merging::{bytes_in_log, merged};
+use super::merging::merged;
 use super::predecessor::Own;
 use super::state_machine::{Applier, meta};
 use super::vocabulary::{Consensus, Runtime, Vote, entry_id, log_id};
@@ -57,9 +60,6 @@ const STREAMS_MAX: u32 = 4_096;
 /// Time a new leader is given to find out that it leads, before its follower is told it does not.
 const WATCH_GRACE: Duration = Duration::from_millis(50);
 
-/// Less than the leader waits for an answer.
-const ROOM_WAIT: Duration = Duration::from_secs(1);
-const ROOM_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for openraft to hear that the entries below a snapshot reached the disk.
 const TAIL_GRACE: Duration = Duration::from_millis(500);
 
@@ -80,8 +80,7 @@ pub(crate) struct GroupPort {
     pub(crate) history: Arc<History>,
     /// When the replica was opened, if its log was blank then.
     pub(crate) was_blank_at: Option<Instant>,
-    /// The last append with entries did not fit the log.
-    pub(crate) is_full: AtomicBool,
+    pub(crate) rejections: Rejections,
     /// True once the group shuts down; ends the watches of its followers.
     pub(crate) stopping: watch::Receiver<bool>,
 }
@@ -102,38 +101,6 @@ impl GroupPort {
         let request = wire::append_from_wire(message, Own::of(&self.store))?;
         self.history.check_append(&request, previous_chain).await?;
         Ok(request)
-    }
-
-    /// An entry that reached openraft has to be written before anything that follows, a vote too. So a full
-    /// replica takes none: it follows and votes, the group goes on without its copy, and it catches up when
-    /// there is room. Waits a moment for that, so that the leader does not send the same again and again.
-    async fn has_room(self: Arc<Self>, bytes: u64) -> bool {
-        if bytes == 0 {
-            return true;
-        }
-        let deadline = Instant::now() + ROOM_WAIT;
-        while self.store.room_bytes() <= bytes {
-            if Instant::now() >= deadline {
-                if !self.is_full.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(
-                        group = %self.address.group, bytes, room_bytes = self.store.room_bytes(),
-                        "disk full: this replica rejects the leader's entries, and lags until it has free space"
-                    );
-                }
-                return false;
-            }
-            tokio::time::sleep(ROOM_LOOK_INTERVAL).await;
-        }
-        self.is_full.store(false, Ordering::Relaxed);
-        true
-    }
-
-    /// Such a probe stores nothing. The conflict tells the leader where this log ends, and thus whether to send a
-    /// snapshot, which frees a full disk.
-    fn probes_beyond_log(&self, request: &AppendEntriesRequest<Consensus>) -> bool {
-        request.prev_log_id.as_ref().map(entry_id).is_some_and(|previous| {
-            self.store.last_id().is_none_or(|last| previous.index > last.index || previous.term > last.term)
-        })
     }
 
     async fn answer(&self, question: &Question) -> Answer {
@@ -342,6 +309,7 @@ impl RaftPeer for PeerServer {
         let port = self.port_for_leader(head.to.take(), head.ballot, None).await?;
         let vote = wire::vote_from_wire(head.ballot)?;
         port.history.check_leader(&vote, None).await?;
+        port.check_room_for_snapshot(head.file_bytes).await?;
         // A caller that breaks off ends this call wherever it waits. A task of its own goes on to where it
         // removes what arrived.
         let taken_in = tokio::spawn(take_in(port, vote, head.file_bytes, pieces));
@@ -414,16 +382,15 @@ impl PeerServer {
         };
         let port = self.port_for_leader(first.to.take(), first.ballot, first.committed).await?;
         let first = port.accept_first(first).await?;
-        // Later requests may follow entries that openraft has accepted, but not appended yet.
-        let mut is_probe = port.probes_beyond_log(&first);
-        let rest = appends(inbound, Arc::clone(&port));
+        // What follows such a probe would conflict too.
+        let is_probe = port.probes_beyond_log(&first);
+        let rest = appends(inbound, Arc::clone(&port)).take(if is_probe { 0 } else { usize::MAX });
         let requests = futures_util::stream::iter([first]).chain(rest).map(as_committed);
         let contact = Arc::clone(&port.contact);
         let requests = requests.inspect(move |request| contact.heard(&request.vote, None));
         let receiver = Arc::clone(&port);
         let requests = requests.take_while(move |request| {
-            let bytes = if std::mem::take(&mut is_probe) { 0 } else { bytes_in_log(request) };
-            Arc::clone(&receiver).has_room(bytes)
+            Arc::clone(&receiver).has_room(Needed::by(request).filter(|_| !is_probe))
         });
         let parts = Arc::new(Mutex::new(VecDeque::new()));
         let recorded = Arc::clone(&parts);

@@ -221,17 +221,30 @@ impl Applier {
         self.progress.has_replay_snapshot.store(true, Ordering::Release);
     }
 
-    async fn install(&self, snapshot: SnapshotFile) -> io::Result<()> {
+    async fn install(&mut self, snapshot: SnapshotFile, membership: &StoredMembership) -> io::Result<()> {
         let catalog = Arc::clone(&self.catalog);
         let snapshot = self.offload.run(move || catalog.finish(snapshot)).await?;
+        let (boundary, mut is_logged) = (snapshot.head.boundary, false);
         loop {
-            let (machine, snapshot) = (Arc::clone(&self.machine), snapshot.clone());
-            let restored =
-                self.offload.run(move || machine.restore(snapshot.head.boundary.id, snapshot.body())).await;
-            match restored {
-                Err(error) if lacks_room(&error) => tokio::time::sleep(ROOM_RETRY).await,
+            let (machine, file) = (Arc::clone(&self.machine), snapshot.clone());
+            match self.offload.run(move || machine.restore(boundary.id, file.body())).await {
+                Err(error) if lacks_room(&error) => {}
                 restored => return restored,
             }
+            if self.store.last_id().is_none_or(|last| last.index < boundary.id.index) {
+                // The durable snapshot supersedes the whole log, which may be what fills the disk. Once the log is
+                // reset, a start restores the state, but takes the membership from its file.
+                self.change_membership(membership.clone()).await?;
+                self.store.reset_to(boundary).await.map_err(io::Error::other)?;
+                continue;
+            }
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(
+                    group = %self.store.identity().group, needed_bytes = snapshot.file_bytes,
+                    "disk full: this replica waits for free space to unpack the leader's snapshot"
+                );
+            }
+            tokio::time::sleep(ROOM_RETRY).await;
         }
     }
 }
@@ -322,7 +335,7 @@ impl RaftStateMachine<Consensus> for Applier {
         assert_eq!(meta.last_log_id, Some(log_id(boundary.id)), "the snapshot is the one that was announced");
         // First the file, then the state: a crash between the two finds the file behind the end of
         // the log and finishes the installation.
-        if let Err(error) = self.install(snapshot).await {
+        if let Err(error) = self.install(snapshot, &meta.last_membership).await {
             self.progress.fail(format!("installing a snapshot: {error}"));
             return Err(error);
         }

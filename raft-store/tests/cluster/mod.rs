@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ledgermq_common::{GroupId, LogIndex, NodeId, PhysicalOffset, Term};
 use ledgermq_peers::TcpConnect;
 use ledgermq_raft_store::group::{OpenGroupError, ProposeError};
-use ledgermq_raft_store::io::RealDisk;
+use ledgermq_raft_store::io::{Disk, RealDisk};
 use ledgermq_raft_store::store::{
     Identity, LogStore, OpenError, ReplicaId, StoreConfig, VoteRecord, WriterSpawn,
 };
@@ -37,7 +37,22 @@ pub struct Recorder {
     pub retained_from: AtomicU64,
     /// How many more times it says that it refers to released bytes.
     pub objections: AtomicU64,
+    /// Its snapshots get a prefix of this length in a copy.
+    pub prefix_bytes: AtomicU64,
+    /// Where it unpacks the prefix of a snapshot.
+    pub disk: Mutex<Option<Arc<dyn Disk>>>,
     write_backlog: Arc<AtomicU64>,
+}
+
+/// No snapshot starts with it, because it would be the highest byte of an index.
+const PREFIX_BYTE: u8 = 0xff;
+
+/// Returns the length of the prefix, and the rest.
+fn split_prefix(mut snapshot: SnapshotReader) -> std::io::Result<(u64, Bytes)> {
+    let mut encoded = Vec::new();
+    snapshot.read_to_end(&mut encoded)?;
+    let prefix_bytes = encoded.iter().position(|byte| *byte != PREFIX_BYTE).unwrap_or(encoded.len());
+    Ok((prefix_bytes as u64, Bytes::from(encoded).slice(prefix_bytes..)))
 }
 
 #[derive(Default, Clone)]
@@ -93,10 +108,20 @@ impl StateMachine for Recorder {
         Ok((state.applied, Box::new(std::io::Cursor::new(out.freeze()))))
     }
 
-    fn restore(&self, applied: EntryId, mut snapshot: SnapshotReader) -> std::io::Result<()> {
-        let mut encoded = Vec::new();
-        snapshot.read_to_end(&mut encoded)?;
-        let mut encoded = Bytes::from(encoded);
+    fn copy_prefix(&self, _: SnapshotReader) -> std::io::Result<Option<(SnapshotReader, u64)>> {
+        let bytes = self.prefix_bytes.load(Ordering::SeqCst);
+        Ok((bytes > 0).then(|| (Box::new(std::io::repeat(PREFIX_BYTE).take(bytes)) as SnapshotReader, bytes)))
+    }
+
+    fn prefix_bytes(&self, snapshot: SnapshotReader) -> std::io::Result<u64> {
+        Ok(split_prefix(snapshot)?.0)
+    }
+
+    fn restore(&self, applied: EntryId, snapshot: SnapshotReader) -> std::io::Result<()> {
+        let (prefix_bytes, mut encoded) = split_prefix(snapshot)?;
+        if let Some(disk) = self.disk.lock().as_ref().filter(|_| prefix_bytes > 0) {
+            disk.create(Path::new("/log/unpacked"))?.reserve(prefix_bytes)?;
+        }
         let mut commands = Vec::new();
         while encoded.has_remaining() {
             let (index, at) = (LogIndex(encoded.get_u64()), PhysicalOffset(encoded.get_u64()));

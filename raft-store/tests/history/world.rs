@@ -154,6 +154,7 @@ impl World {
             ..StartOptions::default()
         };
         let state = Arc::new(Recorder::default());
+        *state.disk.lock() = Some(Arc::clone(&environment.disk));
         let group = Group::open_with(config, state.clone(), environment, options).await.expect("opens");
         machine.server.add(&group);
         machine.running = Some((group, state));

@@ -537,6 +537,10 @@ impl StateMachine for BrokerState {
         self.for_peer(snapshot, bytes)
     }
 
+    fn prefix_bytes(&self, snapshot: SnapshotReader) -> io::Result<u64> {
+        Ok(crate::storage::kept::copy::sections_of_copy(snapshot)?.0.into_iter().fold(0, u64::saturating_add))
+    }
+
     fn prefix_damage(&self) -> Option<String> {
         Some(self.local.kept.get()?.damage()?.to_string())
     }

@@ -48,7 +48,9 @@ impl Replica {
             assert_eq!(prefix.read_to_end(&mut whole).expect("read") as u64, bytes);
         }
         let state = Self::with_disk(None, Log::default(), disk).state;
-        state.restore(applied, Box::new(io::Cursor::new([whole, body].concat()))).expect("restored");
+        let (prefix_bytes, whole) = (whole.len() as u64, [whole, body].concat());
+        assert_eq!(state.prefix_bytes(Box::new(io::Cursor::new(whole.clone()))).expect("read"), prefix_bytes);
+        state.restore(applied, Box::new(io::Cursor::new(whole))).expect("restored");
         let copy = Self { state, log: self.log.clone(), now: self.now };
         copy.replay();
         copy

@@ -170,6 +170,10 @@ impl StateMachine for Witnessed {
         self.state.restore(applied, snapshot)
     }
 
+    fn prefix_bytes(&self, snapshot: SnapshotReader) -> io::Result<u64> {
+        self.state.prefix_bytes(snapshot)
+    }
+
     fn copy_prefix(&self, snapshot: SnapshotReader) -> io::Result<Option<(SnapshotReader, u64)>> {
         self.state.copy_prefix(snapshot)
     }
