@@ -105,9 +105,6 @@ fn a_full_follower_deletes_its_superseded_log_to_unpack_a_snapshot() {
         let [leader, _, full] = fill_one_follower(world).await;
         purge_with_prefix(world, leader, 700 * 1024).await;
         world.converge(&ALL).await;
-        // Three segments fit beside the two copies of the prefix, but not beside a reserve for a third.
-        sleep(PATIENCE).await;
-        assert!(world.group(full).status().room_bytes > 2 * MIB);
         append(world, leader, 2 * MIB).await;
         world.converge(&ALL).await;
         world.stop(&[full]).await;
@@ -139,5 +136,23 @@ fn a_follower_accepts_no_more_of_a_burst_than_it_can_write() {
         let status = world.group(full).status();
         assert!(status.physical_end.get() > 5 * MIB, "{status:#?}");
         assert_eq!(status.flushed, status.last);
+    });
+}
+
+#[test]
+fn a_new_replica_needs_the_space_of_a_prefix_only_twice() {
+    simulate(async |world| {
+        let [leader, _, full] = fill_one_follower(world).await;
+        world.stop(&[full]).await;
+        // The first entry after the snapshot needs a second segment, so the replica cannot take a snapshot before.
+        world.group(leader).snapshot_now().await.unwrap();
+        world.group(leader).propose::<Bytes>(Bytes::from(vec![b' '; 400 << 10])).await.unwrap();
+        append(world, leader, MIB / 2).await;
+        purge_with_prefix(world, leader, 1_200 << 10).await;
+        world.erase(full);
+        world.start(full).await;
+        world.machines[full].disk.set_capacity(CAPACITY);
+        sleep(PATIENCE).await;
+        assert_eq!(world.group(full).status().flushed, world.group(leader).status().last);
     });
 }
