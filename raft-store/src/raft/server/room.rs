@@ -73,6 +73,10 @@ impl GroupPort {
 
     /// Each attempt to receive a larger snapshot would take the last free bytes from the other groups on the disk.
     pub(super) async fn check_room_for_snapshot(&self, snapshot_bytes: u64) -> Result<(), Status> {
+        if snapshot_bytes > self.store.disk_space().free_bytes {
+            // The figure may also predate the deletion of an unfinished snapshot.
+            sleep(ROOM_WAIT).await;
+        }
         let free_bytes = self.store.disk_space().free_bytes;
         let lacks_room = snapshot_bytes > free_bytes;
         let was_logged = self.rejections.snapshots.swap(lacks_room, Ordering::Relaxed);
@@ -82,11 +86,11 @@ impl GroupPort {
         if !was_logged {
             tracing::error!(
                 group = %self.address.group, snapshot_bytes, free_bytes,
-                "disk full: the leader's snapshot does not fit, so this replica cannot catch up; free space, or check \
-                 that the other members are healthy and restart this node with an empty data directory"
+                "disk full: the leader's snapshot does not fit, so this replica cannot catch up; enlarge the disk, \
+                 or check that the other members are healthy and restart this node with an empty data directory on a \
+                 disk that holds the snapshot twice, beside the retained log and the reserves"
             );
         }
-        sleep(ROOM_WAIT).await;
         Err(Status::resource_exhausted(format!(
             "the snapshot has {snapshot_bytes} bytes, and the disk has {free_bytes} free bytes"
         )))
