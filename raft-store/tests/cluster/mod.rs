@@ -30,7 +30,10 @@ use self::stalling_disk::{Stall, StallingDisk};
 
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Keeps every command it was given, without trailing whitespace. Persists nothing by itself.
+/// A command with this start loses its trailing spaces when it is applied, so it fills the log but no snapshot.
+pub const PADDED: &str = "padded ";
+
+/// Keeps every command it was given. Persists nothing by itself.
 #[derive(Default)]
 pub struct Recorder {
     state: Mutex<Recorded>,
@@ -81,7 +84,10 @@ impl StateMachine for Recorder {
         for entry in entries {
             assert!(state.applied < Some(entry.id), "entries come once and in order");
             state.applied = Some(entry.id);
-            let command = entry.payload.slice_ref(entry.payload.trim_ascii_end());
+            let command = match entry.payload.starts_with(PADDED.as_bytes()) {
+                true => entry.payload.slice_ref(entry.payload.trim_ascii_end()),
+                false => entry.payload.clone(),
+            };
             state.commands.push((entry.id.index, entry.payload_at, command.clone()));
             answers.push(AnyAnswer::new(command));
         }

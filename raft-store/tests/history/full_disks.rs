@@ -8,6 +8,7 @@ use ledgermq_raft_store::Retention;
 use tokio::time::sleep;
 
 use super::world::{ALL, World, simulate};
+use crate::cluster::PADDED;
 
 const MIB: u64 = 1 << 20;
 /// For four segments.
@@ -43,7 +44,7 @@ async fn purge_with_prefix(world: &World, leader: usize, prefix_bytes: u64) {
 
 async fn append(world: &mut World, leader: usize, bytes: u64) {
     for _ in 0..bytes / COMMAND_BYTES as u64 {
-        let command = format!("padded {:<COMMAND_BYTES$}", world.acknowledged.len());
+        let command = format!("{PADDED}{:<COMMAND_BYTES$}", world.acknowledged.len());
         let command = world.group(leader).propose(Bytes::from(command)).await.expect("committed");
         world.acknowledged.push(command);
         sleep(POLL).await;
@@ -146,7 +147,11 @@ fn a_new_replica_needs_the_space_of_a_prefix_only_twice() {
         world.stop(&[full]).await;
         // The first entry after the snapshot needs a second segment, so the replica cannot take a snapshot before.
         world.group(leader).snapshot_now().await.unwrap();
-        world.group(leader).propose::<Bytes>(Bytes::from(vec![b' '; 400 << 10])).await.unwrap();
+        world
+            .group(leader)
+            .propose::<Bytes>(Bytes::from(PADDED.to_owned() + &" ".repeat(400 << 10)))
+            .await
+            .unwrap();
         append(world, leader, MIB / 2).await;
         purge_with_prefix(world, leader, 1_200 << 10).await;
         world.erase(full);
