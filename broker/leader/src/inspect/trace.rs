@@ -121,8 +121,13 @@ fn begin(
             };
             records.iter().rev().find_map(|(record, _)| expired(record))
         });
+        let addresses = addresses_of(&records);
+        let start = PhysicalOffset(addresses[0]);
         // A carried record's first place may be released: then the history begins with its copy.
-        let stored_by = log_index_of(kernel, first.physical).map_err(unreadable)?;
+        let stored_by = match log_index_of(kernel, start) {
+            Err(ReadError::Released { .. }) if start != first.address() => None,
+            found => found.map_err(unreadable)?,
+        };
         let index = stored_by.unwrap_or_else(|| kernel.group.oldest_index());
         let is_first = match (stored_by, place) {
             (Some(_), _) => identity == first.physical,
@@ -139,12 +144,21 @@ fn begin(
             visible_ms: place.map_or(0, |(_, entry)| entry.stored_at.get()),
             deliver_at_ms: stored.properties.deliver_at_ms,
             identity: identity.get(),
-            records: records.iter().map(|(record, _)| record.address().get()).collect(),
+            records: addresses,
             ..wire::TraceState::default()
         };
         return Ok(Some((state, (!is_first).then_some(index.get()))));
     }
     Ok(None)
+}
+
+/// The walk recognizes a message in a batch only by its address in the log. If the batch is in a kept file or in the
+/// bucket, that is its origin, which then comes first.
+fn addresses_of(records: &[(FoundRecord, StoredMessage)]) -> Vec<u64> {
+    let current = Vec::from_iter(records.iter().map(|(record, _)| record.address().get()));
+    let batched = records.iter().filter(|(record, _)| record.in_batch.is_some());
+    let origins = batched.map(|(_, stored)| stored.addresses.entry.get());
+    origins.filter(|origin| !current.contains(origin)).chain(current.iter().copied()).collect()
 }
 
 /// A message that became visible later has only its producer's clock.

@@ -1,6 +1,6 @@
 //! `why` and `trace` for evicted messages, and beside evicted dead letters.
 
-use ledgermq_proto::admin::TraceMessageRequest;
+use ledgermq_proto::admin::{TraceMessageRequest, TraceRow};
 use ledgermq_state::SearchKey;
 
 use super::*;
@@ -12,11 +12,11 @@ fn verdict(bed: &Bed, id: &str) -> String {
     admin(bed.leader(), "GET", &why, &Value::Null)["parts"][0]["verdict"].to_string()
 }
 
-fn trace(bed: &Bed, id: &str) -> (Vec<String>, Option<u64>) {
+fn trace(bed: &Bed, id: &str) -> (Vec<TraceRow>, Option<u64>) {
     let request = TraceMessageRequest { message_id: id.to_owned(), topic: TOPIC.to_owned(), from: None };
     let call = async { crate::support::admin(&bed.cluster, 0).await.trace_message(request).await };
     let trace = bed.runtime.block_on(call).expect("a trace").into_inner();
-    (trace.rows.into_iter().map(|row| row.what).collect(), trace.history_from)
+    (trace.rows, trace.history_from)
 }
 
 #[test]
@@ -32,7 +32,45 @@ fn the_trace_of_an_evicted_message_tells_its_send_from_a_retry() {
         state.search(topic, SearchKey::MessageId("retried"), PhysicalOffset(0), 1).is_empty().then_some(())
     });
 
-    assert_eq!(trace(&bed, "retried"), (["stored", "sent again"].map(str::to_owned).to_vec(), None));
+    let (rows, history_from) = trace(&bed, "retried");
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| row.what.as_str())), ["stored", "sent again"]);
+    assert_eq!(history_from, None);
+}
+
+#[test]
+fn the_trace_of_a_message_in_a_batch_is_complete_until_its_segment_is_deleted() {
+    let mut bed = Bed::start(1, |config| "1h".clone_into(&mut config.tiering.local_window));
+    bed.send(TOPIC, 0..1);
+    let mut producer = KafkaClient::of(bed.leader());
+    for _ in 0..3 {
+        producer.append(TOPIC, 0, &batch(&["a", "b"], ledgermq_records::Codec::None));
+    }
+    bed.send(TOPIC, 7..10);
+    let ids = Vec::from_iter(bed.receive(TOPIC, "billing", 10).iter().map(|message| id(message).to_owned()));
+    let stored = |bed: &Bed| {
+        Vec::from_iter(ids.iter().map(|id| {
+            let (mut rows, history_from) = trace(bed, id);
+            rows.retain(|row| row.consumer_group.is_empty());
+            (rows, history_from)
+        }))
+    };
+    let local = stored(&bed);
+    assert!(local.iter().all(|(rows, from)| rows.len() == 1 && from.is_none()), "{local:?}");
+
+    bed.set_window("1s");
+    await_eviction(bed.leader(), TOPIC, ids.len());
+    assert_eq!(stored(&bed), local);
+
+    let (client, large) = (bed.client(), "x".repeat(1 << 20));
+    for number in 0..52 {
+        bed.runtime.block_on(client.send(message("bulk", &number.to_string(), &large)));
+        if number == 34 {
+            eventually("a snapshot", || bed.leader().hosted().group().status().snapshot);
+        }
+    }
+    await_deletion(bed.leader());
+    let released = stored(&bed);
+    assert!(released.iter().all(|(rows, from)| rows.is_empty() && from.is_some()), "{released:?}");
 }
 
 #[test]
