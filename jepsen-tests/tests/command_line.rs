@@ -146,6 +146,11 @@ async fn commands_tell_what_they_did_and_what_is_wrong_with_what_was_typed() -> 
     ensure!(told(&bed, &format!("admin dlq list dying --from {last}"))?.lines().count() == 2, "{letters}");
     let redriven = told(&bed, &format!("admin dlq redrive dying --from {last}"))?;
     ensure!(redriven.contains("redrove 1 of 1 "), "{redriven}");
+    let (group, _) = last.split_once(':').unwrap_or_default();
+    for (from, is_beyond) in [(last.to_owned(), false), (format!("{group}:1000"), true)] {
+        let (is_good, _, note) = run(&bed, &format!("admin dlq redrive dying --dry-run --from {from}"))?;
+        ensure!(is_good && note.contains("no dead letter at or after offset") == is_beyond, "{from}: {note}");
+    }
     refused(&bed, "admin dlq list dying --from misspelt:0", "broker group misspelt does not exist")?;
     refused(&bed, "admin dlq redrive dying --from 7", "expected a broker group and an offset")?;
 

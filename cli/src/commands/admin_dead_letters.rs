@@ -256,13 +256,15 @@ async fn redrive(
 /// All letters of a consumer group, page by page. A page lies within one broker group.
 struct Pages {
     consumer_group: String,
+    /// The value of `--from`, until the first page is read.
+    start: Option<wire::Cursor>,
     from: Option<wire::Cursor>,
     is_done: bool,
 }
 
 impl Pages {
     fn of(consumer_group: String) -> Self {
-        Self { consumer_group, from: None, is_done: false }
+        Self { consumer_group, start: None, from: None, is_done: false }
     }
 
     async fn starting_at(
@@ -278,7 +280,7 @@ impl Pages {
                 "--from: broker group {group} does not exist; see `ledgermq cluster status`"
             );
         }
-        Ok(Self { from, ..Self::of(consumer_group) })
+        Ok(Self { start: from.clone(), from, ..Self::of(consumer_group) })
     }
 
     async fn next(&mut self, admin: &Admin) -> anyhow::Result<Option<Vec<wire::DeadLetter>>> {
@@ -298,6 +300,16 @@ impl Pages {
                 ));
             }
         })?;
+        if let Some(wire::Cursor { group, offset }) = self.start.take()
+            && page.letters.first().is_none_or(|letter| letter.group != group)
+            && page.next.as_ref().is_none_or(|next| next.group != group)
+        {
+            output::note(format_args!(
+                "--from: {} has no dead letter at or after offset {offset} in broker group {group}; `ledgermq admin \
+                 dlq list` shows the positions",
+                self.consumer_group
+            ));
+        }
         self.is_done = page.next.is_none();
         self.from = page.next;
         Ok(Some(page.letters))
