@@ -112,7 +112,7 @@ fn every_trace_event_travels_as_its_released_texts() {
             "stored",
             "message 1 of 3 in a batch record of 90 bytes at 4096, queue 2, offset 5",
             Event::Stored,
-            Some(1),
+            Some(90),
         ),
         (
             TraceEvent::DuplicateSend,

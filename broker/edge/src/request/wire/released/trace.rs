@@ -159,7 +159,10 @@ pub fn read_event_number(event: Event, row: &TraceRow) -> Option<u64> {
             | Event::ResetBefore
             | Event::ResetAfter
     );
-    let first_number = row.detail.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
+    // The text of a message in a batch begins with its position.
+    let batch = row.detail.strip_prefix("message ").and_then(|text| text.split_once("batch record of "));
+    let text = batch.map_or(row.detail.as_str(), |(_, size)| size);
+    let first_number = text.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
     first_number.filter(|_| has_number)
 }
 
