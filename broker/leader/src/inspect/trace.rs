@@ -19,10 +19,11 @@
 
 mod story;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ledgermq_common::clock::UnixMillis;
-use ledgermq_common::{LogIndex, PhysicalOffset};
+use ledgermq_common::{LogIndex, PhysicalOffset, QueueId, QueueOffset};
 use ledgermq_edge::request::{Code, NotExecuted, Refused, topic_not_found};
 use ledgermq_proto::admin as wire;
 use ledgermq_raft_store::Group;
@@ -32,9 +33,10 @@ use ledgermq_state::{BrokerState, ClientHash, Command, FoundRecord, MessageType,
 use self::story::Story;
 use super::Inspector;
 use crate::kernel::Kernel;
+use crate::kernel::bucket::misses;
 use crate::kernel::errors::Ended;
 use crate::kernel::leadership::barrier;
-use crate::kernel::records::log_index_of;
+use crate::kernel::records::{log_index_of, origin_of};
 use crate::messages::message_query::{place_of, with_id, with_id_anywhere};
 
 const LOG_TARGET: &str = log_target!("trace");
@@ -110,7 +112,9 @@ fn begin(
         kernel.state.topic(&request.topic).into_iter().collect()
     };
     for topic in topics {
-        let records = with_id_anywhere(kernel, topic.id, &request.message_id, RECORDS_MAX)?;
+        let mut records = with_id_anywhere(kernel, topic.id, &request.message_id, RECORDS_MAX)?;
+        // Kept files and objects are ordered by queue, and not by time.
+        records.sort_by_key(|(record, stored)| (stored.addresses.entry, record.address()));
         let (Some((first, _)), Some((last, stored))) = (records.first(), records.last()) else { continue };
         let identity = kernel.state.identity_of(last.physical);
         let identity = if identity == last.physical { first.physical } else { identity };
@@ -123,15 +127,16 @@ fn begin(
         });
         let addresses = addresses_of(&records);
         let start = PhysicalOffset(addresses[0]);
+        let is_known = |(_, stored): &(_, StoredMessage)| addresses.contains(&stored.addresses.entry.get());
         // A carried record's first place may be released: then the history begins with its copy.
-        let stored_by = match log_index_of(kernel, start) {
-            Err(ReadError::Released { .. }) if start != first.address() => None,
-            found => found.map_err(unreadable)?,
+        let (stored_by, is_released) = match log_index_of(kernel, start) {
+            Err(ReadError::Released { .. }) if start != first.address() => (None, true),
+            found => (found.map_err(unreadable)?.filter(|_| records.iter().all(is_known)), false),
         };
         let index = stored_by.unwrap_or_else(|| kernel.group.oldest_index());
         let is_first = match (stored_by, place) {
             (Some(_), _) => identity == first.physical,
-            (None, Some((_, entry))) if first.in_batch.is_none() => {
+            (None, Some((_, entry))) if first.in_batch.is_none() && !is_released => {
                 log_begins_before(kernel, earliest_store_time(stored, entry.stored_at)).map_err(unreadable)?
             }
             (None, _) => false,
@@ -152,20 +157,22 @@ fn begin(
     Ok(None)
 }
 
-/// The walk recognizes a message in a batch only by its address in the log. If the batch is in a kept file or in the
-/// bucket, that is its origin, which then comes first.
+/// The addresses of the records and their origins, in ascending order, so that those in the log come first. The origin
+/// of a message that has waited may be a carried copy, so the walk has to search for its send.
 fn addresses_of(records: &[(FoundRecord, StoredMessage)]) -> Vec<u64> {
-    let current = Vec::from_iter(records.iter().map(|(record, _)| record.address().get()));
-    let batched = records.iter().filter(|(record, _)| record.in_batch.is_some());
-    let origins = batched.map(|(_, stored)| stored.addresses.entry.get());
-    origins.filter(|origin| !current.contains(origin)).chain(current.iter().copied()).collect()
+    let current = records.iter().map(|(record, _)| record.address());
+    let origins =
+        records.iter().filter(|(_, stored)| !has_waited(stored)).map(|(_, stored)| stored.addresses.entry);
+    Vec::from_iter(BTreeSet::from_iter(current.chain(origins).map(PhysicalOffset::get)))
+}
+
+fn has_waited(stored: &StoredMessage) -> bool {
+    stored.properties.deliver_at_ms.is_some() || stored.message_type == MessageType::Transaction
 }
 
 /// A message that became visible later has only its producer's clock.
 fn earliest_store_time(stored: &StoredMessage, visible_at: UnixMillis) -> UnixMillis {
-    let has_waited =
-        stored.properties.deliver_at_ms.is_some() || stored.message_type == MessageType::Transaction;
-    if has_waited { stored.born_at.min(visible_at) } else { visible_at }
+    if has_waited(stored) { stored.born_at.min(visible_at) } else { visible_at }
 }
 
 fn log_begins_before(kernel: &Kernel, time: UnixMillis) -> Result<bool, ReadError> {
@@ -236,8 +243,12 @@ fn facts(kernel: &Kernel, topic: &ledgermq_state::TopicView, state: &wire::Trace
     tell("queue", state.queue.to_string());
     let offset = state.offset.map_or_else(|| "not in its queue".to_owned(), |offset| offset.to_string());
     tell("offset", offset);
+    let entry =
+        state.offset.and_then(|at| kernel.state.locate(topic.id, QueueId(state.queue), QueueOffset(at)));
+    let origin = entry.and_then(|entry| misses::untracked(|| origin_of(kernel, entry).ok()));
+    let record = origin.or(state.records.last().copied().map(PhysicalOffset));
     // No client can use an address in an object.
-    if let Some(record) = state.records.last().filter(|record| !is_evicted(PhysicalOffset(**record))) {
+    if let Some(record) = record.filter(|record| !is_evicted(*record)) {
         tell("stored at physical offset", record.to_string());
     }
     let retention = kernel.state.topic_retention(topic.id, kernel.retention().retention_ms);

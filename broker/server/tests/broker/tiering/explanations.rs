@@ -1,6 +1,7 @@
 //! `why` and `trace` for evicted messages, and beside evicted dead letters.
 
-use ledgermq_proto::admin::{TraceMessageRequest, TraceRow};
+use ledgermq_proto::admin::{TraceMessageRequest, TraceMessageResponse, TraceRow};
+use ledgermq_records::{BatchBuilder, Codec};
 use ledgermq_state::SearchKey;
 
 use super::*;
@@ -12,11 +13,53 @@ fn verdict(bed: &Bed, id: &str) -> String {
     admin(bed.leader(), "GET", &why, &Value::Null)["parts"][0]["verdict"].to_string()
 }
 
-fn trace(bed: &Bed, id: &str) -> (Vec<TraceRow>, Option<u64>) {
+fn whole_trace(bed: &Bed, id: &str) -> TraceMessageResponse {
     let request = TraceMessageRequest { message_id: id.to_owned(), topic: TOPIC.to_owned(), from: None };
     let call = async { crate::support::admin(&bed.cluster, 0).await.trace_message(request).await };
-    let trace = bed.runtime.block_on(call).expect("a trace").into_inner();
+    bed.runtime.block_on(call).expect("a trace").into_inner()
+}
+
+fn trace(bed: &Bed, id: &str) -> (Vec<TraceRow>, Option<u64>) {
+    let trace = whole_trace(bed, id);
     (trace.rows, trace.history_from)
+}
+
+/// Sends and evicts messages until the index has forgotten where the log has this id.
+fn evict_from_index(bed: &Bed, id: &str) {
+    let (state, mut sent) = (bed.leader().hosted().state().clone(), 0);
+    let topic = state.topic(TOPIC).expect("a topic").id;
+    eventually("the index to forget the address in the log", || {
+        sent += bed.send(TOPIC, sent..sent + 300).len();
+        for (queue, range) in (0..).map(QueueId).zip(state.queue_ranges(topic).expect("queues")) {
+            eventually("the eviction", || (state.evicted_end(topic, queue) >= range.end).then_some(()));
+        }
+        state.search(topic, SearchKey::MessageId(id), PhysicalOffset(0), 1).is_empty().then_some(())
+    });
+}
+
+#[test]
+fn the_trace_of_an_evicted_id_has_each_of_its_messages() {
+    let mut bed = Bed::start(1, |config| {
+        "1h".clone_into(&mut config.tiering.local_window);
+        config.topics.default_queues = 2;
+    });
+    bed.runtime.block_on(bed.client().send(message(TOPIC, "single", "paid")));
+    let mut producer = KafkaClient::of(bed.leader());
+    for (partition, id) in [(1, "batched"), (0, "single"), (0, "batched")] {
+        let mut builder = BatchBuilder::with_capacity(0);
+        builder.push(0, 1, None, Some(b"other"), std::iter::empty());
+        builder.push(1, 1, None, Some(b"refunded"), [("rmq.id", Some(id.as_bytes()))].into_iter());
+        producer.append(TOPIC, partition, &builder.finish(Codec::None).0);
+    }
+    let ids = ["single", "batched"];
+    let local = ids.map(|id| whole_trace(&bed, id));
+    assert!(local.iter().all(|trace| trace.rows.len() == 2 && trace.history_from.is_none()), "{local:?}");
+
+    bed.set_window("1s");
+    evict_from_index(&bed, "batched");
+    for (id, local) in ids.into_iter().zip(local) {
+        assert_eq!(trace(&bed, id), (local.rows, None), "{id}");
+    }
 }
 
 #[test]
@@ -24,13 +67,7 @@ fn the_trace_of_an_evicted_message_tells_its_send_from_a_retry() {
     let bed = Bed::start(1, |_| {});
     let twice = vec![message(TOPIC, "retried", "paid"); 2];
     bed.runtime.block_on(bed.client().try_send(twice)).expect("sent");
-    let (state, mut sent) = (bed.leader().hosted().state().clone(), 0);
-    let topic = state.topic(TOPIC).expect("a topic").id;
-    eventually("the index to forget the address in the log", || {
-        sent += bed.send(TOPIC, sent..sent + 300).len();
-        await_eviction(bed.leader(), TOPIC, sent + 1);
-        state.search(topic, SearchKey::MessageId("retried"), PhysicalOffset(0), 1).is_empty().then_some(())
-    });
+    evict_from_index(&bed, "retried");
 
     let (rows, history_from) = trace(&bed, "retried");
     assert_eq!(Vec::from_iter(rows.iter().map(|row| row.what.as_str())), ["stored", "sent again"]);
@@ -43,19 +80,19 @@ fn the_trace_of_a_message_in_a_batch_is_complete_until_its_segment_is_deleted() 
     bed.send(TOPIC, 0..1);
     let mut producer = KafkaClient::of(bed.leader());
     for _ in 0..3 {
-        producer.append(TOPIC, 0, &batch(&["a", "b"], ledgermq_records::Codec::None));
+        producer.append(TOPIC, 0, &batch(&["a", "b"], Codec::None));
     }
     bed.send(TOPIC, 7..10);
     let ids = Vec::from_iter(bed.receive(TOPIC, "billing", 10).iter().map(|message| id(message).to_owned()));
     let stored = |bed: &Bed| {
         Vec::from_iter(ids.iter().map(|id| {
-            let (mut rows, history_from) = trace(bed, id);
+            let TraceMessageResponse { mut rows, history_from, facts, .. } = whole_trace(bed, id);
             rows.retain(|row| row.consumer_group.is_empty());
-            (rows, history_from)
+            (rows, history_from, facts)
         }))
     };
     let local = stored(&bed);
-    assert!(local.iter().all(|(rows, from)| rows.len() == 1 && from.is_none()), "{local:?}");
+    assert!(local.iter().all(|(rows, from, _)| rows.len() == 1 && from.is_none()), "{local:?}");
 
     bed.set_window("1s");
     await_eviction(bed.leader(), TOPIC, ids.len());
@@ -70,7 +107,7 @@ fn the_trace_of_a_message_in_a_batch_is_complete_until_its_segment_is_deleted() 
     }
     await_deletion(bed.leader());
     let released = stored(&bed);
-    assert!(released.iter().all(|(rows, from)| rows.is_empty() && from.is_some()), "{released:?}");
+    assert!(released.iter().all(|(rows, from, _)| rows.is_empty() && from.is_some()), "{released:?}");
 }
 
 #[test]
