@@ -305,8 +305,8 @@ impl Pages {
             && page.next.as_ref().is_none_or(|next| next.group != group)
         {
             output::note(format_args!(
-                "--from: {} has no dead letter at or after offset {offset} in broker group {group}; `ledgermq admin \
-                 dlq list` shows the positions",
+                "--from: {} has no dead letter at or after offset {offset} in broker group {group}; continuing with \
+                 any later broker groups. `ledgermq admin dlq list` shows the positions",
                 self.consumer_group
             ));
         }
